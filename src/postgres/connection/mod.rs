@@ -30,7 +30,6 @@ use tls::Tls;
 /// The location of a database, with the credentials and options for connecting to it.
 #[derive(Clone)]
 pub(crate) struct Address {
-    argument: String,
     hosts: Vec<Host>,
     session: Session,
     passwords: Passwords,
@@ -46,24 +45,17 @@ impl Address {
     }
 
     fn parse_in(text: &str, environment: &Environment) -> Result<Self, AddressError> {
-        let parsed = syntax::parse(text)?;
-        let mut options = parsed.options;
+        let mut options = syntax::parse(text)?;
         service_file::apply(&mut options, environment)?;
         options.apply_variables(environment)?;
         options.reject_unsupported()?;
         let hosts = hosts::list(&options, environment)?;
         Ok(Self {
-            argument: parsed.without_password,
             session: Session::new(&options, environment)?,
             passwords: Passwords::load(&options, environment),
             tls: Tls::new(&options, environment, &hosts)?,
             hosts,
         })
-    }
-
-    /// Returns the original text without its password. The caller must quote it for a shell.
-    pub(crate) fn argument(&self) -> String {
-        self.argument.clone()
     }
 }
 

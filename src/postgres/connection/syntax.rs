@@ -10,15 +10,10 @@ use super::options::Options;
 
 const SCHEMES: [&str; 2] = ["postgresql://", "postgres://"];
 
-pub(super) struct AddressText {
-    pub(super) options: Options,
-    pub(super) without_password: String,
-}
-
-pub(super) fn parse(text: &str) -> Result<AddressText, AddressError> {
+pub(super) fn parse(text: &str) -> Result<Options, AddressError> {
     for scheme in SCHEMES {
         if let Some(rest) = text.strip_prefix(scheme) {
-            return parse_url(scheme, rest);
+            return parse_url(rest);
         }
     }
     // As a database name, a mistyped URL would appear in messages with its password.
@@ -38,23 +33,18 @@ pub(super) fn parse(text: &str) -> Result<AddressText, AddressError> {
     if !text.is_empty() {
         options.set("dbname", text)?;
     }
-    Ok(AddressText {
-        options,
-        without_password: text.to_owned(),
-    })
+    Ok(options)
 }
 
 /// The `key=value` pairs of a connection string, or of a URL's query.
 #[derive(Default)]
-struct Pairs<'a> {
+struct Pairs {
     options: Options,
-    /// The original text of each pair, except the password.
-    public: Vec<&'a str>,
     has_password: bool,
 }
 
-impl<'a> Pairs<'a> {
-    fn add(&mut self, key: &str, value: &str, original: &'a str) -> Result<(), AddressError> {
+impl Pairs {
+    fn add(&mut self, key: &str, value: &str) -> Result<(), AddressError> {
         match self.options.set(key, value) {
             Err(AddressError::UnknownOption(_)) if self.has_password => {
                 return Err(AddressError::UnknownOptionAfterPassword);
@@ -63,14 +53,12 @@ impl<'a> Pairs<'a> {
         }
         if key == "password" {
             self.has_password = true;
-        } else {
-            self.public.push(original);
         }
         Ok(())
     }
 }
 
-fn parse_pairs(text: &str) -> Result<AddressText, AddressError> {
+fn parse_pairs(text: &str) -> Result<Options, AddressError> {
     const NOT_A_PAIR: AddressError =
         AddressError::Syntax("expected key=value: put a value with spaces in single quotes");
     let mut pairs = Pairs::default();
@@ -82,17 +70,10 @@ fn parse_pairs(text: &str) -> Result<AddressText, AddressError> {
             return Err(NOT_A_PAIR);
         }
         let (value, after_value) = read_value(after_key.trim_ascii_start())?;
-        pairs.add(
-            key,
-            &value,
-            rest.strip_suffix(after_value).unwrap_or_default(),
-        )?;
+        pairs.add(key, &value)?;
         rest = after_value.trim_ascii_start();
     }
-    Ok(AddressText {
-        options: pairs.options,
-        without_password: pairs.public.join(" "),
-    })
+    Ok(pairs.options)
 }
 
 /// Returns the value at the start of the text, without quotes and escapes, and the text after it.
@@ -113,7 +94,7 @@ fn read_value(text: &str) -> Result<(String, &str), AddressError> {
 }
 
 /// Parses `[user[:password]@][host[:port],…][/database][?key=value&…]`.
-fn parse_url(scheme: &str, text: &str) -> Result<AddressText, AddressError> {
+fn parse_url(text: &str) -> Result<Options, AddressError> {
     let (credentials, rest) = text
         .split_once('@')
         .filter(|(credentials, _)| !credentials.contains('/'))
@@ -155,16 +136,9 @@ fn parse_url(scheme: &str, text: &str) -> Result<AddressText, AddressError> {
         let (key, value) = standard.split_once('=').ok_or(AddressError::Syntax(
             "expected key=value in the URL's query: in a value, write & as %26",
         ))?;
-        pairs.add(&decode(key)?, &decode(value)?, pair)?;
+        pairs.add(&decode(key)?, &decode(value)?)?;
     }
-
-    let at_sign = if user.is_empty() { "" } else { "@" };
-    let question_mark = if pairs.public.is_empty() { "" } else { "?" };
-    let query = pairs.public.join("&");
-    Ok(AddressText {
-        options: pairs.options,
-        without_password: format!("{scheme}{user}{at_sign}{location}{question_mark}{query}"),
-    })
+    Ok(pairs.options)
 }
 
 fn split(text: &str, separator: char) -> (&str, &str) {

@@ -87,26 +87,16 @@ fn label_names_the_hosts_and_the_database() {
 }
 
 #[test]
-fn argument_and_debug_omit_the_password() {
+fn debug_omits_the_password() {
     let user = User::new();
-    for (text, argument) in [
-        (
-            "postgres://bob:a%20secret@db/shop",
-            "postgres://bob@db/shop",
-        ),
-        ("postgres://:a%20secret@db", "postgres://db"),
-        (
-            "postgres://db?p%61ssword=a%20secret&port=1",
-            "postgres://db?port=1",
-        ),
-        (
-            "password=old host=db password = 'a secret' user='b c'",
-            "host=db user='b c'",
-        ),
+    for text in [
+        "postgres://bob:a%20secret@db/shop",
+        "postgres://:a%20secret@db",
+        "postgres://db?p%61ssword=a%20secret&port=1",
+        "password=old host=db password = 'a secret' user='b c'",
     ] {
         let address = user.parse(text);
 
-        assert_eq!(address.argument(), argument);
         assert!(!format!("{address:?}").contains("secret"));
         assert_eq!(user.passwords(text), ["a secret"]);
     }
@@ -322,12 +312,9 @@ fn corrupt_certificate_is_rejected() {
 
 proptest! {
     #[test]
-    fn argument_names_the_same_database(
+    fn arbitrary_address_causes_no_panic(
         text in r"(postgres://)?(host=|dbname=|password=|%41|[aé1 ,:@/?&'\\]){0,8}",
     ) {
-        let user = User::new();
-        if let Ok(address) = Address::parse_in(&text, &user.environment) {
-            prop_assert_eq!(user.parse(&address.argument()).to_string(), address.to_string());
-        }
+        drop(Address::parse_in(&text, &User::new().environment));
     }
 }

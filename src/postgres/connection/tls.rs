@@ -177,7 +177,7 @@ fn identity(
     // The same check in rustls would reject a version 1 certificate.
     if key
         .public_key()
-        .is_some_and(|public| *public != *certificate.public_key.encoding)
+        .is_some_and(|public| *public != *certificate.public_key)
     {
         return Err(AddressError::file(
             &key_path,

@@ -10,6 +10,7 @@
 //! None of them applies to a longer chain or to the system's CAs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use highwater_common::trust;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -98,7 +99,7 @@ impl Roots {
         self.file.iter().flatten().any(|trusted| trusted == der)
     }
 
-    fn file_contains_issuer(&self, certificate: &Certificate<'_>) -> bool {
+    fn file_contains_issuer(&self, certificate: &Certificate) -> bool {
         self.file.is_some()
             && self
                 .store
@@ -108,30 +109,30 @@ impl Roots {
     }
 }
 
-fn has_issued(ca: &TrustAnchor<'_>, certificate: &Certificate<'_>) -> bool {
+fn has_issued(ca: &TrustAnchor<'_>, certificate: &Certificate) -> bool {
     // Only rustls evaluates name constraints.
     if ca.name_constraints.is_some() {
         return false;
     }
-    if *ca.subject != *certificate.issuer {
+    if *ca.subject != *certificate.issuer_content {
         return false;
     }
     let key = &ca.subject_public_key_info;
     algorithms()
         .all
         .iter()
-        .filter(|algorithm| *algorithm.signature_alg_id() == *certificate.signature_algorithm)
+        .filter(|algorithm| *algorithm.signature_alg_id() == *certificate.algorithm_content)
         .any(|algorithm| {
-            is_valid_signature(*algorithm, key, certificate.body, certificate.signature)
+            is_valid_signature(*algorithm, key, &certificate.body, &certificate.signature)
         })
 }
 
-fn verify_dates(certificate: &Certificate<'_>, now: UnixTime) -> Result<(), Error> {
-    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    if now < certificate.not_before {
+fn verify_dates(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
+    let now = Duration::from_secs(now.as_secs());
+    if now < certificate.not_before() {
         return Err(CertificateError::NotValidYet.into());
     }
-    if now > certificate.not_after {
+    if now > certificate.not_after() {
         return Err(CertificateError::Expired.into());
     }
     Ok(())
@@ -148,7 +149,7 @@ fn covers(name: &str, host: &ServerName<'_>) -> bool {
     name.eq_ignore_ascii_case(&host.to_str())
 }
 
-fn parse(der: &[u8]) -> Result<Certificate<'_>, CertificateError> {
+fn parse(der: &[u8]) -> Result<Certificate, CertificateError> {
     Certificate::parse(der).ok_or(CertificateError::BadEncoding)
 }
 
@@ -182,13 +183,13 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = parse(der)?.public_key.content;
+        let key = parse(der)?.public_key_content;
         let is_valid = algorithms()
             .mapping
             .iter()
             .filter(|(scheme, _)| *scheme == signed.scheme)
             .flat_map(|(_, candidates)| *candidates)
-            .any(|algorithm| is_valid_signature(*algorithm, key, message, signed.signature()));
+            .any(|algorithm| is_valid_signature(*algorithm, &key, message, signed.signature()));
         if !is_valid {
             return Err(CertificateError::BadSignature.into());
         }
@@ -201,7 +202,7 @@ impl ServerCertVerifier for Verifier {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = parse(der)?.public_key.encoding.into();
+        let key = parse(der)?.public_key.into();
         verify_tls13_signature_with_raw_key(message, &key, signed, &algorithms())
     }
 
