@@ -6,6 +6,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use crate::support::databases::postgres;
 use crate::support::examples::{Example, examples, matches};
 use crate::support::manual::read_page;
 use crate::support::namespaces::enter_private_network;
@@ -97,15 +98,20 @@ fn follow(page: &str, variables: &[(&str, &str)]) {
     }
 }
 
-#[test]
-fn readme_works_from_top_to_bottom() {
+#[tokio::test]
+async fn readme_works_from_top_to_bottom() {
     if enter_private_network() {
-        // Without these, scripts/cluster would build a binary and keep its data in the checkout.
+        let directory = tempfile::tempdir().unwrap();
+        let database = postgres(directory.path(), "shards").await;
         let variables = [
+            ("PGHOST", database.socket.to_str().unwrap()),
+            ("PGUSER", "postgres"),
+            // Without these, scripts/cluster would build a binary and store data in the checkout.
             ("HIGHWATER_BIN", env!("CARGO_BIN_EXE_highwater")),
             ("HIGHWATER_DATA", "highwater-data/cluster"),
         ];
         follow(read_page("README.md"), &variables);
+        database.stop_postgres().await;
     }
 }
 
