@@ -103,7 +103,7 @@ BEGIN
     WHILE highwater.is_busy(link) LOOP
         IF highwater.clock_ms() > deadline_ms THEN
             RAISE connection_failure USING
-                MESSAGE = format('the node did not respond within %s seconds', round(timeout_ms / 1000.0));
+                MESSAGE = format('the node did not respond within %s seconds', trim_scale(round(timeout_ms / 1000.0, 1)));
         END IF;
         polls := polls + 1;
         IF polls % polls_per_sleep = 0 THEN
@@ -275,9 +275,10 @@ END $$;
 --   spare_first, spare_last   The spare range. There is none if spare_last is -1.
 --   origin                    The value that the counter had when the measurement of demand began,
 --                             as if the ranges since then had no gaps between them.
---   stamp                     The time of the next review, XOR the fingerprint of this database.
+--   stamp                     The time of the next review, followed by 21 zero bits, XOR the fingerprint
+--                             of this database.
 --
--- Invariant: if the stamp has this database's fingerprint, then the ids above `counter` up to `last`,
+-- Invariant: if the stamp is valid for this database, then the ids above `counter` up to `last`,
 -- and those of the spare range, were granted to this database and no caller has received them.
 --
 -- A caller takes an id without a lock. It reads `stamp`, then reads `last`, then calls nextval, and
@@ -290,6 +291,8 @@ END $$;
 --   register that makes it valid is written last. A change that stops halfway only loses ids.
 -- * Copies. A copy has another fingerprint, so its first caller empties both ranges, and only then
 --   writes the stamp.
+-- * Scripts that adjust every sequence. ALTER SEQUENCE changes the fingerprint, and adding a margin
+--   changes the stamp's zero bits. The buffer then looks like a copy.
 
 -- Returns the name of a register. A sequence's name can be longer than an identifier.
 CREATE OR REPLACE FUNCTION highwater.register_name(sequence_name text, register text) RETURNS text
@@ -318,11 +321,13 @@ RETURN 9223372036854775807 & hashtextextended(pg_relation_filepath(counter) COLL
         hashfloat8extended(date_part('epoch', pg_stat_get_bgwriter_stat_reset_time()), 0)));
 
 CREATE OR REPLACE FUNCTION highwater.set_review(sequence_name text, review_ms bigint) RETURNS bigint
-RETURN highwater.store(sequence_name, 'stamp', review_ms # highwater.fingerprint(highwater.register(sequence_name, 'counter')));
+RETURN highwater.store(sequence_name, 'stamp', (review_ms << 21) # highwater.fingerprint(highwater.register(sequence_name, 'counter')));
 
--- Returns whether the next review is in the future, by less than 2^22 ms, which is about 70 minutes.
+-- Returns whether the stamp is valid and its review is in the future, by less than 2^22 ms, which is
+-- about 70 minutes. The mask omits those 22 bits.
 CREATE OR REPLACE FUNCTION highwater.is_fresh(stamp regclass, counter regclass) RETURNS boolean
-RETURN ((pg_sequence_last_value(stamp) # highwater.fingerprint(counter)) - highwater.clock_ms()) >> 22 = 0;
+RETURN ((pg_sequence_last_value(stamp) # highwater.fingerprint(counter)) - (highwater.clock_ms() << 21))
+    & -8796090925057 = 0; -- 0xFFFFF800001FFFFF
 
 -- Returns an object that has {"reserve_ms": N} or {"max_age_ms": N} for each sequence with a buffer.
 -- Unlike a table, a function is in no publication, in every schema dump, and visible to old snapshots.
@@ -368,17 +373,20 @@ DECLARE
     settings CONSTANT jsonb := highwater.settings() -> sequence_name;
     last_id CONSTANT bigint := highwater.load(sequence_name, 'last');
     spare_last CONSTANT bigint := highwater.load(sequence_name, 'spare_last');
+    decoded_stamp bigint;
     review_ms bigint;
     b highwater.buffer;
 BEGIN
     -- The fingerprint must not come from statistics that this transaction has cached.
     PERFORM pg_stat_clear_snapshot();
     -- In a copy, this is a random number.
-    review_ms := pg_sequence_last_value(stamp) # highwater.fingerprint(counter);
+    decoded_stamp := pg_sequence_last_value(stamp) # highwater.fingerprint(counter);
+    review_ms := decoded_stamp >> 21;
     b.reserve_ms := settings ->> 'reserve_ms';
     b.max_age_ms := settings ->> 'max_age_ms';
     b.increment := (pg_sequence_parameters(counter)).increment;
-    b.is_own := (review_ms BETWEEN least(started_ms, now_ms) - clock_error_ms AND now_ms + clock_error_ms) IS TRUE;
+    b.is_own := (decoded_stamp = review_ms << 21
+        AND review_ms BETWEEN least(started_ms, now_ms) - clock_error_ms AND now_ms + clock_error_ms) IS TRUE;
     IF NOT b.is_own THEN
         RETURN b;
     END IF;
@@ -387,7 +395,7 @@ BEGIN
     b.highest_id := greatest(last_id, spare_last);
     b.current_ids := (last_id - b.latest_id) / b.increment;
     b.spare_ids := CASE WHEN spare_last < 0 THEN 0
-        ELSE (spare_last - highwater.load(sequence_name, 'spare_first')) / b.increment + 1 END;
+        ELSE greatest((spare_last - highwater.load(sequence_name, 'spare_first')) / b.increment + 1, 0) END;
     b.used_ids := greatest(b.latest_id - highwater.load(sequence_name, 'origin'), 0) / b.increment;
     b.ids_per_ms := b.used_ids::float8 / greatest(now_ms - review_ms
         + coalesce(b.max_age_ms, highwater.review_period_ms() + highwater.carried_ms()), 1);
@@ -397,7 +405,8 @@ END $$;
 
 -- Takes the buffer's lock. The caller releases it by raising HW000 in its block, which rolls back
 -- neither registers nor variables. Unlike a session's lock, it cannot outlive a cancelled statement.
-CREATE OR REPLACE FUNCTION highwater.lock_buffer(sequence_name text) RETURNS void
+-- Like nextval, it ignores lock_timeout while it waits for other callers.
+CREATE OR REPLACE FUNCTION highwater.lock_buffer(sequence_name text) RETURNS void SET lock_timeout = 0
 RETURN pg_advisory_xact_lock(hashtextextended('highwater buffer ' || sequence_name, 0));
 
 -- Takes an id under the lock, or returns null if the buffer is empty. Also returns the state that it
@@ -407,10 +416,16 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     -- The reserve of a quiet table, and of every table after a restart.
     floor_ids CONSTANT bigint := 1000;
+    counter CONSTANT regclass := highwater.register(sequence_name, 'counter');
 BEGIN
     PERFORM highwater.lock_buffer(sequence_name);
     b := highwater.read_buffer(sequence_name);
     IF NOT b.is_own THEN
+        -- A connection would keep values from beyond one range, and accept them in the next.
+        IF (pg_sequence_parameters(counter)).cache_size > 1 THEN
+            PERFORM highwater.fail(sequence_name, '55000',
+                format('a cache would repeat the ids of its buffer; run ALTER SEQUENCE %s CACHE 1', counter));
+        END IF;
         PERFORM highwater.store(sequence_name, register, -1) FROM unnest('{last, spare_last, origin}'::text[]) AS register;
         PERFORM highwater.set_review(sequence_name, highwater.clock_ms() + coalesce(b.max_age_ms, highwater.review_period_ms()));
         b := highwater.read_buffer(sequence_name);
@@ -435,15 +450,14 @@ BEGIN
     END IF;
 
     IF b.current_ids > 0 THEN
-        id := nextval(highwater.register(sequence_name, 'counter'));
+        id := nextval(counter);
         -- Callers without the lock may have taken the rest.
         id := CASE WHEN id <= highwater.load(sequence_name, 'last') THEN id END;
     END IF;
     IF id IS NULL AND b.spare_ids > 0 THEN
         id := highwater.load(sequence_name, 'spare_first');
         PERFORM highwater.store(sequence_name, 'spare_last', -1);
-        PERFORM highwater.store(sequence_name, 'origin', highwater.load(sequence_name, 'origin')
-            - highwater.load(sequence_name, 'last') - b.increment + id);
+        PERFORM highwater.store(sequence_name, 'origin', id - (b.used_ids + b.current_ids + 1) * b.increment);
         PERFORM highwater.store(sequence_name, 'counter', id);
         PERFORM highwater.store(sequence_name, 'last', b.highest_id);
         b := highwater.read_buffer(sequence_name);
@@ -504,7 +518,8 @@ END $$;
 
 CREATE SEQUENCE IF NOT EXISTS highwater.node MINVALUE 0;              -- The position of the node to try next.
 CREATE SEQUENCE IF NOT EXISTS highwater.dialed_ms MINVALUE 0;         -- The start of the latest attempt.
-CREATE SEQUENCE IF NOT EXISTS highwater.failing_since_ms MINVALUE 0;  -- The first failure since a success, or 0.
+CREATE SEQUENCE IF NOT EXISTS highwater.failing_since_ms MINVALUE 0;  -- The first of a series of failures.
+CREATE SEQUENCE IF NOT EXISTS highwater.failed_ms MINVALUE 0;         -- Its latest failure, or 0 after a success.
 CREATE SEQUENCE IF NOT EXISTS highwater.gave_up_ms MINVALUE 0;        -- The latest failure on all nodes, or 0.
 CREATE SEQUENCE IF NOT EXISTS highwater.cause MINVALUE 0;             -- The position of its cause in causes().
 
@@ -521,8 +536,10 @@ RETURN abs(highwater.clock_ms() - nullif(pg_sequence_last_value(register), 0));
 -- current role may read that.
 CREATE OR REPLACE FUNCTION highwater.node_addresses() RETURNS text[]
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    addresses text[];
 BEGIN
-    RETURN ARRAY(
+    addresses := ARRAY(
         WITH options AS (
             SELECT option_name, CASE WHEN option_name IN ('host', 'hostaddr', 'port')
                 THEN string_to_array(option_value, ',') ELSE ARRAY[option_value] END AS per_node
@@ -534,6 +551,8 @@ BEGIN
             replace(replace(coalesce(per_node[node], per_node[1]), E'\\', E'\\\\'), '''', E'\\''')), ' ')
         FROM options, generate_series(1, (SELECT max(cardinality(per_node)) FROM options)) AS node
         GROUP BY node ORDER BY node);
+    -- A snapshot may be older than the foreign server, which dblink still finds by its name.
+    RETURN coalesce(nullif(addresses, '{}'), '{highwater}');
 END $$;
 
 -- Leases between `fewest` and `most` ids over an open link. Returns null if `fewest` do not fit.
@@ -569,6 +588,10 @@ BEGIN
     RETURN NULL;
 END $$;
 
+-- Returns whether the latest attempt has failed, and is recent enough to describe the cluster.
+CREATE OR REPLACE FUNCTION highwater.is_failing() RETURNS boolean
+RETURN (highwater.age_ms('highwater.failed_ms') < 2 * highwater.review_period_ms()) IS TRUE;
+
 -- Records that an attempt on a node has failed or stalled, so that the next one tries another node.
 CREATE OR REPLACE FUNCTION highwater.leave_node(node bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -576,14 +599,17 @@ BEGIN
     IF coalesce(pg_sequence_last_value('highwater.node'), 0) = node THEN
         PERFORM setval('highwater.node', (node + 1) % cardinality(highwater.node_addresses()));
     END IF;
-    IF highwater.age_ms('highwater.failing_since_ms') IS NULL THEN
+    IF NOT highwater.is_failing() THEN
         PERFORM setval('highwater.failing_since_ms', highwater.clock_ms()), setval('highwater.cause', 1);
     END IF;
+    PERFORM setval('highwater.failed_ms', highwater.clock_ms());
 END $$;
 
--- Returns whether attempts have failed for longer than an election takes.
+-- Returns whether attempts have kept failing for longer than a node waits for an election. One failure,
+-- such as a cancelled statement, does not become an outage merely because no attempt follows it.
 CREATE OR REPLACE FUNCTION highwater.is_outage() RETURNS boolean
-RETURN (highwater.age_ms('highwater.failing_since_ms') > 4000) IS TRUE;
+RETURN highwater.is_failing()
+    AND pg_sequence_last_value('highwater.failed_ms') - pg_sequence_last_value('highwater.failing_since_ms') > 5500;
 
 -- Refills a buffer from one node. Returns false if another caller is already waiting for that node.
 CREATE OR REPLACE FUNCTION highwater.try_node(
@@ -615,7 +641,7 @@ BEGIN
         granted := highwater.request_refill(
             link, sequence_name, b.spare_ids * 5 / 4 + 1, target * 5 / 4, is_optional, deadline_ms);
         ignored := highwater.close_link(link);
-        PERFORM setval('highwater.node', node), setval('highwater.failing_since_ms', 0), setval('highwater.gave_up_ms', 0);
+        PERFORM setval('highwater.node', node), setval('highwater.failed_ms', 0), setval('highwater.gave_up_ms', 0);
         IF granted.size > 0 THEN
             PERFORM highwater.store_range(sequence_name, granted, b);
         END IF;
@@ -634,6 +660,11 @@ EXCEPTION
         RAISE;
 END $$;
 
+-- Returns the time until statement_timeout cancels the current statement, or null if it is off.
+CREATE OR REPLACE FUNCTION highwater.statement_left_ms() RETURNS bigint
+RETURN (1000 * date_part('epoch',
+    statement_timestamp() + nullif(current_setting('statement_timeout'), '0')::interval - clock_timestamp()))::bigint;
+
 -- Refills a buffer from the first node that works. Returns false if another caller is refilling it.
 -- `waited_ms` is the time for which this caller has already waited for that.
 CREATE OR REPLACE FUNCTION highwater.refill(
@@ -643,9 +674,9 @@ LANGUAGE plpgsql SET search_path FROM CURRENT SET client_min_messages = warning 
 DECLARE
     begun_ms CONSTANT bigint := highwater.clock_ms();
     stall_ms CONSTANT bigint := 2000;
-    -- An optional refill must end well within a statement_timeout of 5 seconds.
-    optional_timeout_ms CONSTANT bigint := 3000;
-    optional_retry_ms CONSTANT bigint := 1000;
+    -- An optional refill must leave its statement the time to finish.
+    optional_timeout_ms CONSTANT bigint := least(3000, highwater.statement_left_ms() / 2);
+    optional_retry_ms CONSTANT bigint := optional_timeout_ms / 3;
     timeout_ms CONSTANT bigint := 6000;
     failures integer := 0;
     node bigint;
@@ -732,7 +763,7 @@ BEGIN
     END IF;
 
     IF b.reserve_ms IS NOT NULL AND b.current_ids + b.spare_ids < taken.target
-        AND (highwater.age_ms('highwater.failing_since_ms') IS NULL OR highwater.age_ms('highwater.dialed_ms') > optional_pause_ms)
+        AND (NOT highwater.is_failing() OR highwater.age_ms('highwater.dialed_ms') > optional_pause_ms)
     THEN
         BEGIN
             PERFORM highwater.refill(sequence_name, b, taken.target, true, 0);
@@ -851,7 +882,7 @@ GRANT USAGE ON SCHEMA highwater TO PUBLIC;
 GRANT USAGE, SELECT ON SEQUENCE highwater.calls TO PUBLIC;
 GRANT USAGE, SELECT, UPDATE ON SEQUENCE highwater.last_id TO PUBLIC;
 GRANT SELECT ON SEQUENCE highwater.discards, highwater.node, highwater.dialed_ms, highwater.failing_since_ms,
-    highwater.gave_up_ms, highwater.cause TO PUBLIC;
+    highwater.failed_ms, highwater.gave_up_ms, highwater.cause TO PUBLIC;
 GRANT EXECUTE ON ALL ROUTINES IN SCHEMA highwater TO PUBLIC;
 
 PERFORM set_config('search_path', callers_path, true);

@@ -7,6 +7,7 @@ import subprocess
 from pathlib import Path
 
 import psycopg
+from cluster import claim_port
 from nodes import wait_until
 from tools import run
 
@@ -45,10 +46,28 @@ class Postgres:
         else:
             create = [programs() / "initdb", "--auth=trust", "--encoding=UTF8", "--no-locale"]
         run(*launcher, *create, "-D", "data", "--username=postgres", "--no-sync", cwd=home)
-        command = [programs() / "postgres", "-D", "data", "-h", "", "-k", home, "-F", *(f"--{each}" for each in settings)]
-        with self.log.open("w") as output:
-            self.server = subprocess.Popen([*launcher, *command], cwd=home, stdout=output, stderr=output)
+        self.home = home
+        self.settings = settings
         case.addCleanup(self.stop)
+        self.start()
+
+    def start(self):
+        command = [programs() / "postgres", "-D", "data", "-h", "", "-k", self.home, "-F"]
+        command += [f"--{each}" for each in self.settings]
+        with self.log.open("a") as output:
+            self.server = subprocess.Popen([*unprivileged(self.home), *command], cwd=self.home, stdout=output, stderr=output)
+        self.wait_until_reachable()
+
+    def crash(self):
+        """Kills one process of the server, which then kills all others and recovers from its WAL."""
+
+        def recoveries():
+            return self.log.read_text().count("automatic recovery in progress")
+
+        before = recoveries()
+        with self.connect() as connection:
+            os.kill(connection.info.backend_pid, signal.SIGKILL)
+        wait_until(lambda: recoveries() > before)
         self.wait_until_reachable()
 
     def wait_until_reachable(self):
@@ -76,3 +95,21 @@ class Postgres:
         with self.connect() as connection:
             cursor = connection.execute(sql)
             return cursor.fetchall() if cursor.description else []
+
+
+def start_pgbouncer(case, server):
+    """Starts a pool of 2 connections in transaction mode for the role `app`, and returns its address."""
+    directory = case.directory()
+    launcher = unprivileged(directory)
+    port = claim_port(case)
+    (directory / "pgbouncer.ini").write_text(
+        f"[databases]\npostgres = host={server.host} user=app\n"
+        f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
+        "auth_type = any\npool_mode = transaction\ndefault_pool_size = 2\n"
+    )
+    pgbouncer = subprocess.Popen([*launcher, "/usr/sbin/pgbouncer", "-q", "pgbouncer.ini"], cwd=directory)
+    case.addCleanup(pgbouncer.wait)
+    case.addCleanup(pgbouncer.terminate)
+    address = f"host=127.0.0.1 port={port} user=app dbname=postgres"
+    wait_until(lambda: subprocess.run([programs() / "pg_isready", "-q", "-d", address]).returncode == 0)
+    return address

@@ -1,14 +1,12 @@
 """Tests the column default of clients/postgres/highwater.sql on a real PostgreSQL server."""
 
 import signal
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
-from cluster import claim_port
-from nodes import Case, wait_until
+from nodes import Case
 from orm_support import class_scope
-from postgres import programs, unprivileged
+from postgres import programs, start_pgbouncer
 from psycopg import errors
 from shards import INSERT, ListeningCluster, install, start_shard, take, value
 from tools import run
@@ -296,19 +294,7 @@ class Setup(Shard):
 
     def test_clients_of_pgbouncer_in_transaction_mode_get_distinct_ids(self):
         self.create()
-        directory = self.directory()
-        launcher = unprivileged(directory)
-        port = claim_port(self)
-        (directory / "pgbouncer.ini").write_text(
-            f"[databases]\npostgres = host={self.shard.host} user=app\n"
-            f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
-            "auth_type = any\npool_mode = transaction\ndefault_pool_size = 2\n"
-        )
-        pgbouncer = subprocess.Popen([*launcher, "/usr/sbin/pgbouncer", "-q", "pgbouncer.ini"], cwd=directory)
-        self.addCleanup(pgbouncer.wait)
-        self.addCleanup(pgbouncer.terminate)
-        address = f"host=127.0.0.1 port={port} user=app dbname=postgres"
-        wait_until(lambda: subprocess.run([programs() / "pg_isready", "-q", "-d", address]).returncode == 0)
+        address = start_pgbouncer(self, self.shard)
 
         def client(_number):
             ids = []

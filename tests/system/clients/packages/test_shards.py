@@ -69,14 +69,6 @@ class Writers:
         wait_until(has_rows)
 
 
-def crash(shard):
-    """Kills one process of the server, which then kills all others and recovers from its WAL."""
-    with shard.connect() as connection:
-        os.kill(value(connection, "SELECT pg_backend_pid()"), signal.SIGKILL)
-    wait_until(lambda: "automatic recovery in progress" in shard.log.read_text())
-    shard.wait_until_reachable()
-
-
 class Faults(Case):
     def setUp(self):
         self.cluster = ListeningCluster(self)
@@ -102,7 +94,7 @@ class Faults(Case):
             primary.stop()
 
         kill_leader = self.cluster.kill_leader
-        faults = [kill_leader, lambda: crash(shards[0]), detach_replica, kill_leader, promote_replica]
+        faults = [kill_leader, shards[0].crash, detach_replica, kill_leader, promote_replica]
         with ThreadPoolExecutor(6) as pool:
             futures = [pool.submit(writers.write, number) for number in range(6)]
             try:
