@@ -21,13 +21,14 @@ LANGUAGE sql STABLE AS $$
     WHERE (classid, refclassid, refobjid) = ('pg_attrdef'::regclass, 'pg_proc'::regclass, to_regprocedure('highwater.next_id(text)'))
 $$;
 
--- Returns whether a column's local sequence starts above this database's latest lease. No old
--- model has such a sequence, so it marks a deliberate return to local sequences.
+-- Returns whether a column's local sequence starts above this database's latest lease and latest id. No
+-- old model has such a sequence, so it marks a deliberate return to local sequences.
 CREATE OR REPLACE FUNCTION highwater.continues_locally(relation oid, number smallint, sequence_name text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    -- This is the start of the latest range, which a discard leaves in place.
-    leased_id CONSTANT bigint := highwater.load(sequence_name, 'spare_first');
+    -- A discard leaves these registers in place.
+    leased_id CONSTANT bigint := greatest(highwater.load(sequence_name, 'spare_first'),
+        least(highwater.load(sequence_name, 'counter'), highwater.load(sequence_name, 'last')));
 BEGIN
     RETURN leased_id > 0 AND EXISTS (
         SELECT FROM pg_attrdef d
@@ -36,9 +37,10 @@ BEGIN
         WHERE (adrelid, adnum) = (relation, number) AND seqstart > leased_id);
 END $$;
 
--- The triggers run with their owner's privileges, so that they work for every role that can run DDL.
+-- The triggers run with their owner's privileges and their own settings, so that they work in every session.
 CREATE OR REPLACE FUNCTION highwater.save_defaults() RETURNS event_trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SECURITY DEFINER
+SET search_path FROM CURRENT SET standard_conforming_strings = on SET quote_all_identifiers = off SET jit = off AS $$
 BEGIN
     IF highwater.is_guarded() THEN
         PERFORM set_config('highwater.saved_defaults', (SELECT json_agg(d)::text FROM highwater.defaults() d), true);
@@ -46,7 +48,8 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION highwater.check_defaults() RETURNS event_trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SECURITY DEFINER
+SET search_path FROM CURRENT SET standard_conforming_strings = on SET quote_all_identifiers = off SET jit = off AS $$
 DECLARE
     touched oid[];
     lost record;
@@ -66,11 +69,15 @@ BEGIN
         CONTINUE WHEN EXISTS (SELECT FROM highwater.defaults() d
             WHERE d.relation = lost.relation AND d.sequence_name IS NOT DISTINCT FROM lost.sequence_name);
         CONTINUE WHEN highwater.continues_locally(lost.relation, lost.number, lost.sequence_name);
+        -- Another session has changed a table that this one has not locked.
+        CONTINUE WHEN NOT EXISTS (SELECT FROM pg_locks
+            WHERE (pid, relation, mode) = (pg_backend_pid(), lost.relation, 'AccessExclusiveLock'));
         -- Many tools print only the message, so it has the fix.
         RAISE dependent_objects_still_exist USING
             MESSAGE = format('%s.%I would lose its default, and shards would repeat ids: declare the default '
                 'highwater.next_id(%L::text) in your model', lost.relation::regclass, lost.attname, lost.sequence_name),
-            HINT = 'If the change is intended, first run SET highwater.guard = off; See docs/guide/shards.md in Highwater''s manual.';
+            HINT = 'See docs/reference/shards.md#the-guard in Highwater''s manual. '
+                'If the change is intended, first run SET highwater.guard = off;';
     END LOOP;
 
     SELECT array_agg(objid) FILTER (WHERE classid = 'pg_class'::regclass) INTO touched FROM pg_event_trigger_ddl_commands()
@@ -79,14 +86,16 @@ BEGIN
         WHERE touched IS NOT NULL AND k ->> 'source' = 'local' AND NOT (k -> 'is_inherited')::boolean
     LOOP
         RAISE WARNING '%.% counts locally, so shards will repeat its ids', key ->> 'relation', quote_ident(key ->> 'column')
-            USING HINT = format('Run highwater postgres convert on all shards. If that is intended, run COMMENT ON SEQUENCE %s IS %L;',
+            USING HINT = format('Run highwater postgres convert on all shards. To keep it local, run COMMENT ON SEQUENCE %s IS %L;',
                 key ->> 'sequence', 'highwater: local');
     END LOOP;
 END $$;
 
--- Creates the triggers. Returns false if the role may not.
+-- Creates and enables the triggers. Returns false if the role may not.
 CREATE OR REPLACE FUNCTION highwater.create_guard() RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    trigger_name name;
 BEGIN
     IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_save_defaults') THEN
         CREATE EVENT TRIGGER highwater_save_defaults ON ddl_command_start
@@ -96,6 +105,10 @@ BEGIN
         CREATE EVENT TRIGGER highwater_check_defaults ON ddl_command_end
         WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE', 'CREATE TABLE') EXECUTE FUNCTION highwater.check_defaults();
     END IF;
+    -- Without ALWAYS, a migration that sets session_replication_role to skip foreign keys would skip the guard too.
+    FOR trigger_name IN SELECT evtname FROM pg_event_trigger WHERE evtname ~ '^highwater_(save|check)_defaults$' AND evtenabled <> 'A' LOOP
+        EXECUTE format('ALTER EVENT TRIGGER %I ENABLE ALWAYS', trigger_name);
+    END LOOP;
     RETURN true;
 EXCEPTION WHEN insufficient_privilege THEN
     RETURN false;

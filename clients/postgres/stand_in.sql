@@ -1,7 +1,7 @@
 -- Defines a stand-in for highwater.next_id that counts locally, for a database that is not a shard.
 --
 -- A test database can then load the schema of a shard without a cluster. The script needs no extension
--- and no superuser. It does nothing in a database with the foreign server highwater, so it is safe as the
+-- and no superuser. It does nothing if the function or the foreign server exists, so it is safe as the
 -- first migration of an application. `highwater postgres detach` also runs it. See docs/guide/shards.md
 -- in Highwater's manual.
 --
@@ -13,9 +13,9 @@ BEGIN
     IF EXISTS (SELECT FROM pg_catalog.pg_foreign_server WHERE srvname = 'highwater') THEN
         RETURN;
     END IF;
-    -- Another role may own the stand-in, as in a database from a template.
-    IF EXISTS (SELECT FROM pg_catalog.pg_proc
-        WHERE oid = pg_catalog.to_regprocedure('highwater.next_id(text)') AND prosrc ~ 'local_ids')
+    -- Only detach may replace the function, because it refuses a shard and continues above the stored ids.
+    IF pg_catalog.to_regprocedure('highwater.next_id(text)') IS NOT NULL
+        AND pg_catalog.current_setting('highwater.detaching', true) IS DISTINCT FROM 'on'
     THEN
         RETURN;
     END IF;

@@ -8,10 +8,12 @@ use serde::Serialize;
 use super::error::{Error, Finding};
 use super::keys::Survey;
 use super::positions;
-use super::shard::End;
+use super::shard::{End, Shard};
 use super::sql::{self, literal};
 
-const UNLINK: &str = "DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
+/// Removes the guard and the token, and lets stand_in.sql replace the function.
+const UNLINK: &str = "SET LOCAL highwater.detaching = on;
+    DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
     DROP EVENT TRIGGER IF EXISTS highwater_check_defaults;
     DROP FUNCTION IF EXISTS highwater.set_token;
     DROP SERVER IF EXISTS highwater CASCADE;";
@@ -32,12 +34,15 @@ pub(crate) async fn require_copy(survey: &Survey) -> Result<(), Error> {
             docs/reference/shards.md#detach";
         Err(Finding::new(what, hint).on(shard).into())
     };
-    // The database cannot lease.
-    if shard.setup.server.is_none() {
+    if shard.setup.has_stand_in {
+        return Ok(());
+    }
+    // The database was never converted. A missing server alone may be an accident on a shard.
+    if !shard.setup.has_routines && shard.setup.server.is_none() {
         return Ok(());
     }
     if !shard.setup.has_routines {
-        return refuse("this database may be a shard, because `convert` has never recorded one");
+        return refuse("this database may be a shard, because the scripts have converted it");
     }
     if shard
         .read::<bool>("SELECT to_json(highwater.is_shard())")
@@ -53,16 +58,31 @@ pub(crate) async fn require_copy(survey: &Survey) -> Result<(), Error> {
     Ok(())
 }
 
+/// Returns the latest id of a buffer. It covers the ids that a trigger or the application has stored
+/// in unknown columns.
+async fn latest_id(shard: &Shard, name: &str) -> Result<u64, Error> {
+    let name = literal(name);
+    let query = format!("SELECT greatest(highwater.load({name}, 'counter'), 0)");
+    Ok(shard.read(&query).await?.pop().unwrap_or(0))
+}
+
 /// Installs the stand-in above the stored ids, in one transaction.
 pub(crate) async fn run(survey: &Survey) -> Result<Vec<Detached>, Error> {
     let mut sequences: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (key, name) in survey.converted() {
         sequences.entry(name).or_default().push(key);
     }
+    for name in survey.buffers.keys() {
+        sequences.entry(name).or_default();
+    }
     let mut statements = vec![UNLINK.to_owned(), sql::STAND_IN.to_owned()];
     let mut detached = Vec::new();
     for (name, keys) in sequences {
-        let stored_id = positions::stored_id(&survey.shard, &keys).await?;
+        let stored_id = if keys.is_empty() {
+            latest_id(&survey.shard, name).await?
+        } else {
+            positions::stored_id(&survey.shard, &keys).await?
+        };
         let increment = survey.buffers.get(name).map_or(1, |it| it.increment);
         statements.push(format!(
             "SELECT highwater.count_above({}, {stored_id}, {increment});",
