@@ -109,6 +109,7 @@ install_release_packages() {
     [[ -x /usr/sbin/haproxy ]] || wanted+=(haproxy)
     # Runs the alert rules and the dashboard queries.
     command -v promtool >/dev/null || wanted+=(prometheus)
+    ruby -r activerecord-import -e '' 2>/dev/null || wanted+=(ruby-activerecord-import)
     install_debian "${wanted[@]}"
 }
 

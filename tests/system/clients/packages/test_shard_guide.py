@@ -1,573 +1,331 @@
-"""Runs the commands of docs/guide/shards.md, as the page prints them, on two PostgreSQL servers."""
+"""Runs the commands and recipes of docs/guide/shards.md and docs/reference/shards.md as they are printed, with TLS."""
 
 import json
 import os
 import re
-import shlex
-import shutil
 import subprocess
 import sys
-import threading
-from concurrent.futures import ThreadPoolExecutor
+from collections import namedtuple
+from contextlib import suppress
 
-from nodes import Case, Node, cli, wait_until
+from nodes import PATIENCE, Case, Node, cli
+from orm_support import class_scope
 from postgres import Postgres, programs
 from psycopg import errors
-from shards import INSERT, value
-from tools import ROOT, run
+from shard_pages import GUIDE, REFERENCE, block, commands, output_pattern, span
+from shards import INSERT
 
-GUIDE = ROOT / "docs/guide/shards.md"
-PAGE = GUIDE.read_text()
+Printed = namedtuple("Printed", "output screen")
+SHARDS = ("shard1", "shard2")
 MARGIN = 1_000_000
-MERGE_SHARDS = ("--same-sequences", "--same-sequences --merge-shards")
-ANY_NOTICES = (r"NOTICE: .*", "…")
-LOCAL_MAXIMUMS = "SELECT max_value FROM pg_sequences WHERE schemaname = 'public'"
-# Creates the table if it is missing, saves a photo and two more in bulk, and prints their ids.
-DJANGO_APPLICATION = """
-import sys, django
-from django.conf import settings
-from django.db import connection, models
-
-server = {"ENGINE": "django.db.backends.postgresql", "HOST": sys.argv[1], "NAME": "postgres", "USER": "app"}
-settings.configure(DATABASES={"default": server}, DEFAULT_AUTO_FIELD="django.db.models.BigAutoField")
-django.setup()
+CA = "/etc/postgresql/highwater-ca.crt"
+CONVERT = "highwater postgres convert shard1 shard2 --yes"
+CHECK = "highwater postgres check shard1 shard2"
+((FIRST_CONVERT, _),) = commands(block(GUIDE, "Convert", "console"))
+# Runs the binary with a timeout that suits a busy machine.
+PATIENT_PROGRAM = f"""
+highwater() {{
+    [[ $2 == detach || $2 == discard ]] || set -- "$@" --timeout {PATIENCE:.0f}s
+    "$PROGRAM" "$@"
+}}
+"""
+DJANGO_PROJECT = {
+    "settings.py": """
+import os
+INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth", "shop"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ["DATABASE"], "USER": "app"}}
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+SECRET_KEY = "test"
+""",
+    "shop/__init__.py": "",
+    "shop/models.py": """
+from django.db import models
 
 class Photo(models.Model):
-    title = models.TextField(null=True)
+    id = models.AutoField(primary_key=True)
 
     class Meta:
-        app_label = "gallery"
         db_table = "photos"
+""",
+    "shop/tests.py": """
+from django.test import TestCase
+from shop.models import Photo
 
-if "photos" not in connection.introspection.table_names():
-    with connection.schema_editor() as editor:
-        editor.create_model(Photo)
-print(*(photo.id for photo in [Photo.objects.create(), *Photo.objects.bulk_create([Photo(), Photo()])]))
+class Photos(TestCase):
+    def test_first_id(self):
+        self.assertEqual(Photo.objects.create().id, 1)
+""",
+}
+LATER_MODEL = """
+class Album(models.Model):
+    photos = models.ManyToManyField(Photo)
 """
 
 
-def section(heading):
-    """Returns the text below the heading that starts with these words or with this step's number."""
-    return re.split(r"\n#+ ", PAGE.split(f"# {heading}", 1)[1])[0]
+class Pages(Case):
+    """One server with the shards as databases. Each test has new databases and a new cluster."""
 
+    @classmethod
+    def setUpClass(cls):
+        scope = class_scope(cls)
+        cls.home = scope.directory()
+        cls.home.chmod(0o755)
+        cli("cert", "ca", "--dir", cls.home)
+        cli("cert", "node", "127.0.0.1", "--name", "node", "--dir", cls.home)
+        cls.ca = cls.home / "ca.crt"
+        cls.ca.chmod(0o644)
+        cls.server = Postgres(scope)
+        cls.server.run("CREATE ROLE app LOGIN CREATEDB")
 
-def commands(heading):
-    """Returns each console command of a section, and its documented output."""
-    text = "\n".join(re.findall(r"```console\n(.*?)```", section(heading), re.S))
-    return [(command.replace("\n> ", "\n"), output) for command, output in re.findall(r"\$ (.*(?:\n> .*)*)\n([^$]*)", text)]
-
-
-def sql(heading):
-    return re.search(r"```sql\n(.*?)```", section(heading), re.S)[1]
-
-
-class Guide(Case):
     def setUp(self):
-        self.home = self.directory()
-        self.home.chmod(0o755)
-        cli("cert", "ca", "--dir", self.home)
-        cli("cert", "node", "127.0.0.1", "--name", "node", "--dir", self.home)
-        self.ca = self.home / "ca.crt"
-        self.ca.chmod(0o644)
         tls = ["--tls-cert", self.home / "node.crt", "--tls-key", self.home / "node.key"]
         self.node = Node(self, *tls, "--postgres-listen", "127.0.0.1:0", ca_file=self.ca)
-        port = json.loads((self.node.directory / "data/ready.json").read_text())["postgres"].split(":")[1]
+        self.listener = json.loads((self.node.directory / "data/ready.json").read_text())["postgres"]
+        for shard in SHARDS:
+            self.server.run(f"CREATE DATABASE {shard} OWNER app")
+            self.addCleanup(self.server.run, f"DROP DATABASE {shard} (FORCE)")
 
-        for link in re.findall(r"\]\((\S+\.sql)\)", PAGE):
-            shutil.copy(GUIDE.parent / link, self.home)
-        server = sql(1).replace("ids1,ids2,ids3", "127.0.0.1").replace("5432", port)
-        (self.home / "server.sql").write_text(server.replace("/etc/postgresql/highwater-ca.crt", str(self.ca)))
-        (self.home / "highwater").symlink_to(os.environ["HIGHWATER_TEST_PROGRAM"])
-        self.shards = [self.start_shard() for _ in range(2)]
-
-    def start_shard(self):
-        shard = Postgres(self)
-        shard.run("CREATE ROLE app LOGIN; GRANT CREATE ON SCHEMA public TO app")
-        return shard
-
-    def create_tables(self, columns=("bigserial", "bigserial"), more=""):
-        for shard, column in zip(self.shards, columns):
-            with shard.connect("app") as app:
-                app.execute(f"CREATE TABLE photos (id {column} PRIMARY KEY); CREATE TABLE albums (id serial); {more}")
-
-    def create_interleaved_tables(self, increment):
-        self.create_tables()
-        for number, shard in enumerate(self.shards, 1):
-            shard.run(f"ALTER SEQUENCE photos_id_seq INCREMENT {increment} RESTART {number}")
-
-    def shell(self, command):
+    def shell(self, command, reply="y", code=0):
+        """Runs a command at a terminal, where the user types `reply`. Returns its standard output and the terminal's text."""
         variables = {
-            "PATH": f"{self.home}:{programs()}:{os.environ['PATH']}",
+            "PATH": f"{programs()}:{os.environ['PATH']}",
+            "HOME": self.home,
+            "PGHOST": self.server.host,
+            "PGUSER": "postgres",
+            "PROGRAM": os.environ["HIGHWATER_TEST_PROGRAM"],
+            "PYTHON": sys.executable,
             "HIGHWATER_URL": self.node.url,
-            "HIGHWATER_CA_CERT": str(self.ca),
-            "HIGHWATER_TOKEN_FILE": str(self.node.admin_token),
+            "HIGHWATER_CA_CERT": self.ca,
+            "HIGHWATER_TOKEN_FILE": self.node.admin_token,
         }
-        output = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-        return subprocess.run(["bash", "-c", command], cwd=self.home, env=variables, **output)
+        script = PATIENT_PROGRAM + re.sub(r"ids1\S*", self.listener, command).replace(CA, str(self.ca))
+        user, terminal = os.openpty()
+        os.write(user, f"{reply}\n".encode())
+        streams = {"stdin": terminal, "stdout": subprocess.PIPE, "stderr": terminal}
+        screen = b""
+        with subprocess.Popen(["bash", "-c", script], cwd=self.home, env=variables, text=True, **streams) as process:
+            os.close(terminal)
+            # Linux reports the end of a terminal as an error.
+            with open(user, "rb", buffering=0) as display, suppress(OSError):
+                while text := display.read(4096):
+                    screen += text
+            output = process.stdout.read()
+        self.assertEqual(process.returncode, code, f"{command}\n{output}{screen.decode()}")
+        return Printed(output, screen.decode())
 
-    def follow(self, *steps, only=slice(None), edit=("", "")):
-        """Runs the commands of these steps on each shard. Returns the output of the first that fails, if any.
+    def follow(self, page, heading, only=slice(None)):
+        for command, documented in commands(block(page, heading, "console"))[only]:
+            printed = self.shell(command)
+            self.assertRegex(printed.output.strip(), output_pattern(documented), command)
+            self.assertNotRegex(printed.screen, "(?i)error|warning")
 
-        `edit` is a pattern and its replacement, for the commands and their documented output.
-        """
-        for example in [command for step in steps for command in commands(step)][only]:
-            command, documented = (re.sub(*edit, text) for text in example)
-            is_per_shard = command.startswith("psql")
-            for number, shard in enumerate(self.shards if is_per_shard else self.shards[:1], 1):
-                own = re.sub(r"shard1(?!\.csv)", shlex.quote(shard.address()), command)
-                done = self.shell(own.replace("shard1.csv", f"shard{number}.csv"))
-                if done.returncode:
-                    return done.stdout
-                pattern = ".*".join(map(re.escape, documented.strip().split("…")))
-                self.assertRegex(done.stdout.strip(), f"(?s)^{pattern}$", command)
-        return None
+    def sql(self, statement, shards=SHARDS, user="app"):
+        """Runs a statement on each shard, and returns the first column of all rows."""
+        rows = []
+        for shard in shards:
+            with self.server.connect(user, shard) as connection:
+                cursor = connection.execute(statement)
+                rows += cursor.fetchall() if cursor.description else []
+        return [row[0] for row in rows]
+
+    def assert_shared(self, ids, above=MARGIN):
+        self.assertEqual(len(set(ids)), len(ids))
+        self.assertGreater(min(ids), above)
+
+
+class Recipes(Pages):
+    def setUp(self):
+        super().setUp()
+        self.sql("CREATE TABLE photos (id serial PRIMARY KEY); SELECT setval('photos_id_seq', 4999)")
+        self.sql(INSERT)
 
     def convert(self):
-        self.assertIsNone(self.follow(1, 2, 3, 4, 5))
+        self.follow(GUIDE, "Convert")
 
-    def insert(self):
-        """Inserts a row into each shard as the application, and returns the ids."""
-        ids = []
-        for shard in self.shards:
-            with shard.connect("app") as app:
-                ids.append(value(app, INSERT))
-        return ids
+    def return_to_local_sequences(self, mark):
+        for number, shard in enumerate(SHARDS, 1):
+            self.sql(block(REFERENCE, "Return to local").replace("2000001", str(mark + number)), [shard])
 
-    def assert_shared(self, ids):
-        self.assertEqual(len(set(ids)), len(ids))
-        self.assertGreater(min(ids), MARGIN)
+    def test_convert_waits_for_confirmation_and_its_reserve_covers_an_outage(self):
+        self.assertIn("Continue? [y/N]", self.shell(FIRST_CONVERT, reply="", code=2).screen)
+        self.assertEqual(self.sql("SELECT to_regnamespace('highwater')"), [None, None])
 
-
-class Conversion(Guide):
-    def return_to_local_sequences(self):
-        self.assertIsNone(self.follow("Return to local"))
-        mark = json.loads(self.node.cli("sequence", "show", "photos_id_seq", "--json"))["high"]
-        for number, shard in enumerate(self.shards, 1):
-            with shard.connect("app") as owner:
-                owner.execute(sql("Return to local").replace("2000001", str(mark + number)))
+        self.convert()
         self.node.kill()
 
-    def assert_converts_under_load(self, *columns):
-        self.create_tables(columns)
-        stop = threading.Event()
-        ids = [[], []]
+        self.assert_shared(self.sql(INSERT))
 
-        def write(shard, ids):
-            with shard.connect("app") as app:
-                while not stop.wait(0.002):
-                    ids.append(value(app, INSERT))
-
-        with ThreadPoolExecutor(2) as pool:
-            writers = [pool.submit(write, *arguments) for arguments in zip(self.shards, ids)]
-            try:
-                wait_until(lambda: all(ids))
-                self.convert()
-                wait_until(lambda: all(each[-1] > MARGIN for each in ids) or any(each.done() for each in writers))
-            finally:
-                stop.set()
-        for writer in writers:
-            writer.result()
-
-        self.assert_shared([id for each in ids for id in each if id > MARGIN])
-        for shard in self.shards:
-            self.assertEqual(shard.run(LOCAL_MAXIMUMS), [(2**31 - 1,)])
-
-    def test_bigint_serial_and_identity_columns_convert_without_a_failed_insert(self):
-        self.assert_converts_under_load("bigserial", "bigint GENERATED BY DEFAULT AS IDENTITY")
-
-    def test_integer_serial_and_identity_columns_convert_without_a_failed_insert(self):
-        self.assert_converts_under_load("serial", "integer GENERATED ALWAYS AS IDENTITY")
-
-    def test_django_application_runs_unchanged_and_can_return_to_local_sequences(self):
-        def save_photos():
-            outputs = [run(sys.executable, "-c", DJANGO_APPLICATION, shard.host) for shard in self.shards]
-            return [int(id) for output in outputs for id in output.split()]
-
-        self.assertEqual(save_photos(), [1, 2, 3, 1, 2, 3])
-        self.convert()
-        shared = save_photos()
-        self.assert_shared(shared)
-
-        self.return_to_local_sequences()
-        self.assert_shared(shared + save_photos())
-
-    def test_partitions_accept_inserts_after_the_switch_and_after_the_return(self):
-        def insert_into_partitions():
-            return [shard.run("INSERT INTO part DEFAULT VALUES RETURNING id")[0][0] for shard in self.shards]
-
-        for shard in self.shards:
-            with shard.connect("app") as app:
-                app.execute("CREATE TABLE photos (id bigserial) PARTITION BY RANGE (id)")
-                app.execute("CREATE TABLE part PARTITION OF photos DEFAULT")
-
-        self.assertIsNone(self.follow(1, 2, 3, 4, 5, edit=ANY_NOTICES))
-        shared = insert_into_partitions()
-        self.return_to_local_sequences()
-
-        self.assert_shared(shared + insert_into_partitions())
-
-    def test_interleaved_shards_continue_with_every_remainder(self):
-        self.create_interleaved_tables(2)
-
-        self.assertIsNone(self.follow(1, 2, 3, 4, 5, edit=MERGE_SHARDS))
-
-        first, second = self.insert()
-        self.assertEqual(second, first + 1)
-
-    def assert_blocks_do_not_overlap(self):
-        ends = [shard.run("SELECT highwater.next_id('photos_id_seq')")[0][0] for shard in self.shards * 2]
-        self.assert_shared([id for end in ends for id in range(end - 49, end + 1)])
-
-    def test_sequence_of_blocks_keeps_its_increment(self):
-        self.create_tables(more="ALTER SEQUENCE photos_id_seq INCREMENT 50")
-
+    def test_maximum_age_replaces_the_reserve_until_a_reserve_is_chosen(self):
         self.convert()
 
-        self.assert_blocks_do_not_overlap()
+        self.follow(GUIDE, "Cover an outage")
+        self.follow(GUIDE, "Keep it converted")
+        self.assertEqual(self.sql("SELECT max_age_seconds FROM highwater.reserves()"), [1, 1])
+        ids = self.sql(INSERT)
 
-    def test_blocks_with_different_remainders_are_imported_without_their_starts(self):
-        self.create_interleaved_tables(50)
+        self.shell(f"{CONVERT} {span(GUIDE, '--reserve')}")
+        self.assertEqual(self.sql("SELECT reserve_seconds FROM highwater.reserves()"), [3600, 3600])
+        self.assert_shared(ids + self.sql(INSERT))
 
-        self.assertIn("omit start from the files", self.follow(1, 2, 3))
+    def test_each_tls_mode_needs_what_the_reference_lists(self):
+        # The certificate does not have this name of the node's address.
+        alias = self.listener.replace("127.0.0.1", "localhost")
+        for options, cause in [
+            ("ids1", "--listener-ca"),
+            ("ids1 --listener-sslmode verify-ca", "--listener-ca"),
+            ("ids1 --listener-sslmode disable", "--listener-sslmode"),
+            (f"{alias} --listener-ca {CA}", "does not match host name"),
+        ]:
+            with self.subTest(options):
+                self.assertIn(cause, self.shell(f"{CONVERT} --listener {options}", code=4).screen)
+        self.assertEqual(self.sql(INSERT), [5001, 5001])
 
-        self.shell("rm shard*.csv")
-        self.assertIsNone(self.follow(3, 4, 5, edit=(" start,", "")))
+        for mode, options in [("require", alias), ("verify-ca", f"{alias} --listener-ca {CA}"), ("verify-full", "ids1")]:
+            with self.subTest(mode):
+                self.shell(f"{CONVERT} --listener-sslmode {mode} --listener {options}")
+                self.assertEqual(
+                    self.sql(f"SELECT 'sslmode={mode}' = ANY (srvoptions) FROM pg_foreign_server"), [True, True]
+                )
+                self.shell("highwater postgres discard shard1 shard2")
+                self.assert_shared(self.sql(INSERT))
 
-        self.assert_blocks_do_not_overlap()
-
-    def test_shards_in_the_schemas_of_one_database_share_a_sequence(self):
-        self.shards = self.shards[:1]
-        self.create_tables()
-        (shard,) = self.shards
-        shard.run("CREATE SCHEMA other; CREATE TABLE other.photos (id bigserial); SELECT setval('other.photos_id_seq', 70)")
-        self.assertIsNone(self.follow(1, 2, only=slice(3)))
-
-        shard.run("CALL highwater.keep_tables('photos', 'other.photos')")
-        shard.run(sql(2).replace("photos_id_seq1", "other.photos_id_seq"))
-        self.assertIsNone(self.follow(3, 4, edit=(" shard2.csv", "")))
-        shard.run("CALL highwater.switch_defaults(rehearse => false)")
-
-        ((other,),) = shard.run(INSERT.replace("photos", "other.photos"))
-        self.assert_shared([other, *self.insert()])
-
-    def test_inheriting_tables_keep_their_own_sequence_or_follow_the_parent(self):
-        self.create_tables(
-            more="CREATE TABLE drafts () INHERITS (photos); CREATE TABLE scans (id bigserial) INHERITS (photos)"
-        )
-
-        self.assertIsNone(self.follow(1, 2, 3, 4, 5, edit=ANY_NOTICES))
-
-        draft, scan = (self.shards[0].run(INSERT.replace("photos", table))[0][0] for table in ("drafts", "scans"))
-        self.assert_shared([draft, *self.insert()])
-        self.assertEqual(scan, 1)
-
-    def test_switch_accepts_rows_with_ids_from_highwater(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, 3, 4))
-        for shard in self.shards:
-            with shard.connect() as operator, shard.connect("app") as app:
-                operator.execute("SELECT highwater.next_id('photos_id_seq') FROM generate_series(1, 20)")
-                app.execute("INSERT INTO photos VALUES (highwater.next_id('photos_id_seq'))")
-
-                operator.execute("CALL highwater.switch_defaults(rehearse => false)")
-
-        self.assert_shared(self.insert())
-
-    def test_backup_from_before_the_cap_is_converted_again(self):
-        self.create_tables()
-        self.insert()
-        self.assertIsNone(self.follow(1, 2, 3))
-        backup = self.home / "backup.sql"
-        run(programs() / "pg_dump", "-f", backup, self.shards[1].address())
-        self.assertIsNone(self.follow(4, 5))
-        first = self.shards[0]
-
-        self.shards = [self.start_shard()]
-        run(programs() / "psql", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", backup, self.shards[0].address())
-        self.assertIsNone(self.follow(4, 5))
-
-        self.shards.append(first)
-        self.assert_shared(self.insert())
-
-    def test_renumbering_covers_two_references_in_one_row_and_a_reference_to_the_same_table(self):
-        more = """ALTER TABLE photos ADD original bigint REFERENCES photos;
-            CREATE TABLE likes (photo_id bigint REFERENCES photos, thumbnail bigint);
-            INSERT INTO photos (original) VALUES (NULL), (1); INSERT INTO likes VALUES (1, 2)"""
-        self.create_tables(more=more)
+    def test_narrower_token_and_local_mark_survive_the_next_deployment(self):
         self.convert()
-        recipe = sql("Keys that already collide")
-        recipe = recipe.replace("SET photo_id =", "SET thumbnail = photo_key(thumbnail), photo_id =")
-        recipe = recipe.replace("SET id =", "SET original = photo_key(original), id =")
+        token = self.node.token("narrow").read_text().strip()
+        self.sql(span(REFERENCE, "ALTER USER MAPPING").replace("TOKEN", token), user="postgres")
+        self.sql("CREATE TABLE jobs (id serial)")
+        self.sql(block(REFERENCE, "Keys\n"))
 
-        self.shards[1].run(recipe)
+        self.follow(GUIDE, "Keep it converted")
 
-        ((copy, original),) = self.shards[1].run("SELECT id, original FROM photos WHERE original IS NOT NULL")
-        self.assertEqual(self.shards[1].run("TABLE likes"), [(original, copy)])
-        self.assert_shared([original, copy, *self.insert()])
+        self.assertEqual(self.sql(INSERT.replace("photos", "jobs")), [1, 1])
+        for options in self.sql("SELECT umoptions FROM pg_user_mappings", user="postgres"):
+            self.assertIn(f"password={token}", options)
 
-    def test_renumbering_never_uses_the_keys_of_another_shard(self):
-        self.create_tables(more="CREATE TABLE likes (photo_id bigint)")
-        self.insert()
+    def test_code_that_names_the_sequence_moves_before_the_switch(self):
+        function = "CREATE OR REPLACE FUNCTION new_id() RETURNS bigint LANGUAGE plpgsql AS $$ BEGIN RETURN {}; END $$"
+        insert = "INSERT INTO photos VALUES (new_id()) RETURNING id"
+        self.sql(function.format(span(REFERENCE, "nextval(")))
+        self.assertIn("#code-that-names-a-sequence", self.shell(FIRST_CONVERT, code=4).screen)
+
+        self.shell(f"{FIRST_CONVERT} --no-switch --margin 3000000")
+        self.assertEqual(self.sql(insert), [5001, 5001])
+        self.sql(function.format(span(REFERENCE, "highwater.next_id(")))
+        ids = self.sql(insert)
+        self.follow(GUIDE, "Keep it converted")
+
+        self.assert_shared(ids + self.sql(insert) + self.sql(INSERT), above=3_000_000)
+
+    def test_key_with_a_lost_default_or_another_sequence_is_repaired(self):
         self.convert()
-        shard = self.shards[1]
-        (self.home / "keys.sql").write_text(sql("Keys that already collide"))
-        psql = f"psql -Xq {shlex.quote(shard.address())}"
-        self.shell(f"{psql} -f keys.sql")
-        shard.run("CREATE SCHEMA other; CREATE TABLE other.photos AS SELECT 1::bigint AS id")
+        self.node.cli("sequence", "create", "other")
+        for mistake in ["DROP DEFAULT", "SET DEFAULT highwater.next_id('other')"]:
+            with self.subTest(mistake):
+                self.sql(f"SET highwater.guard = off; ALTER TABLE photos ALTER id {mistake}", ["shard2"])
+                self.assertIn("#repair-a-key", self.shell(CHECK, code=10).screen)
 
-        self.shell(f"sed 's/ photos/ other.photos/' keys.sql | {psql}")
+                self.sql(block(REFERENCE, "Repair a key"), ["shard2"])
+                self.follow(GUIDE, "Keep it converted")
 
-        self.assertEqual(shard.run("TABLE other.photos"), [(1,)])
-        self.assertGreater(shard.run("TABLE photos")[0][0], MARGIN)
+                self.assert_shared(self.sql(INSERT))
 
-    def test_shard_from_migrations_joins_later_and_old_keys_can_be_renumbered(self):
-        self.create_tables(more="CREATE TABLE likes (photo_id bigint REFERENCES photos)")
-        self.assertEqual(self.insert(), [1, 1])
+    def test_new_ids_are_above_loaded_rows(self):
         self.convert()
-        first, second = self.shards
+        self.sql("INSERT INTO photos VALUES (5000000)", ["shard1"])
+        self.shell(CHECK, code=10)
 
-        self.shards = [self.start_shard()]
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, 4, 5, only=slice(1, None)))
-        limit = json.loads((self.home / "margins.json").read_text())["margins"][0]["limit"]
-        second.run("INSERT INTO likes VALUES (1)")
-        second.run(sql("Keys that already collide").replace("1000000", str(limit)))
+        self.follow(REFERENCE, "Load rows")
 
-        ((renumbered,),) = second.run("SELECT photo_id FROM likes")
-        self.shards += [first, second]
-        self.assert_shared([renumbered, *self.insert()])
+        self.shell(CHECK)
+        self.assert_shared(self.sql(INSERT), above=5_000_000)
+
+    def test_data_only_restore_repeats_no_id(self):
+        self.convert()
+        for dump, afterwards in [
+            ("pg_dump --data-only", "highwater postgres discard shard1"),
+            (span(REFERENCE, "pg_dump --data-only"), "true"),
+        ]:
+            with self.subTest(dump):
+                self.shell(f"{dump} shard1 > rows.sql")
+                ids = self.sql(INSERT)
+
+                self.shell(f"psql -Xq shard1 -v ON_ERROR_STOP=1 -c 'TRUNCATE photos' -f rows.sql && {afterwards}")
+
+                self.assert_shared(ids + self.sql(INSERT))
+
+    def test_shards_return_to_local_sequences_and_convert_again(self):
+        self.convert()
+        ids = self.sql(INSERT)
+        self.follow(REFERENCE, "Return to local", only=slice(1))
+        mark = json.loads(self.node.cli("sequence", "show", "photos_id_seq", "--json"))["high"]
+        self.assertRaises(errors.DependentObjectsStillExist, self.return_to_local_sequences, 5000)
+
+        self.return_to_local_sequences(mark)
+        self.assertEqual(self.sql(INSERT, SHARDS * 2), [mark + 1, mark + 2, mark + 3, mark + 4])
+        self.shell(CONVERT, code=4)
+
+        self.follow(REFERENCE, "Return to local", only=slice(1, None))
+        self.follow(GUIDE, "Keep it converted")
+        self.assert_shared(self.sql(INSERT), above=max(*ids, mark + 4))
+
+    def test_shards_return_to_local_sequences_without_the_cluster(self):
+        self.convert()
+        ids = self.sql(INSERT)
+        self.node.kill()
+
+        self.shell("highwater postgres discard shard1 shard2")
+        self.return_to_local_sequences(max(ids))
+
+        self.assert_shared(ids + self.sql(INSERT))
+
+    def test_renumbering_changes_only_the_old_keys_and_their_references(self):
+        self.sql("CREATE TABLE likes (photo_id integer REFERENCES photos); INSERT INTO likes VALUES (5000)")
+        self.convert()
+        new = self.sql(INSERT)
+        start = int(re.search(r"(?i)start\W+(\d+)", self.shell(span(REFERENCE, "highwater sequence show")).output)[1])
+
+        self.sql(block(REFERENCE, "Keys that already collide").replace("1000000", str(start - 1)), ["shard2"])
+
+        kept, renumbered = self.sql("TABLE likes")
+        self.assertCountEqual(self.sql("TABLE photos"), [kept, renumbered, *new])
+        self.assert_shared([renumbered, *new])
+        self.shell(CHECK)
 
 
-class Mistakes(Guide):
-    """Each mistake fails with its fix, while the old sequence still works."""
+class Django(Pages):
+    def manage(self, arguments, databases=SHARDS):
+        command = f'"$PYTHON" -B -m django {arguments} --settings settings 2>&1'
+        return "".join(self.shell(f"DATABASE={database} {command}").output for database in databases)
 
-    def apply_hint(self, error):
-        for shard in self.shards:
-            shard.run(re.search(r"HINT: .*?[Rr]un (.*;)", error)[1])
+    def save(self, model, databases=SHARDS):
+        """Saves one object and two more in bulk in each database, and returns their ids."""
+        objects = "[M.objects.create(), *M.objects.bulk_create([M(), M()])]"
+        code = f"from shop.models import {model} as M; print(*(each.id for each in {objects}))"
+        return [int(id) for id in self.manage(f"shell -v 0 -c '{code}'", databases).split()]
 
-    def test_rehearsal_rejects_a_role_that_could_no_longer_insert(self):
-        self.create_tables()
-        for shard in self.shards:
-            shard.run("CREATE ROLE loader; CREATE ROLE reader")
-            shard.run("GRANT INSERT ON photos TO loader; GRANT SELECT ON photos TO reader")
+    def test_project_is_converted_tested_migrated_and_restored_for_staging(self):
+        (self.home / "shop").mkdir()
+        for name, text in DJANGO_PROJECT.items():
+            (self.home / name).write_text(text)
+        self.manage("makemigrations shop", ["shard1"])
+        self.manage("migrate")
 
-        error = self.follow(1, 2)
+        self.shell(FIRST_CONVERT)
+        self.assert_shared(self.save("Photo"))
+        self.assertIn("Ran 1 test", self.manage("test", ["shard1"]))
 
-        self.assertIn("may not lease ids: loader\n", error)
-        self.assertEqual(self.insert(), [1, 1])
-        self.apply_hint(error)
-        self.assertIsNone(self.follow(2, 3, 4, 5, only=slice(1, None)))
-        self.assert_shared(self.insert())
+        models = self.home / "shop/models.py"
+        models.write_text(models.read_text().replace("AutoField", "BigAutoField") + LATER_MODEL)
+        self.manage("makemigrations shop", ["shard1"])
+        self.manage("migrate")
+        self.assertIn("shop_album.id counts locally", self.shell(CHECK, code=10).screen)
+        self.follow(REFERENCE, "Widen a key")
+        self.follow(GUIDE, "Keep it converted")
+        self.assert_shared(self.save("Album"))
+        self.shell(f"highwater sequence advance photos_id_seq {2**31} && highwater postgres discard shard1 shard2")
+        wide = self.sql(INSERT)
+        self.assert_shared(wide, above=2**31)
 
-    def test_rehearsal_rejects_a_role_that_inserts_through_views_but_not_one_that_only_reads(self):
-        self.create_tables(["bigint GENERATED BY DEFAULT AS IDENTITY"] * 2)
-        for shard in self.shards:
-            shard.run("""CREATE ROLE api LOGIN; CREATE ROLE analyst; CREATE ROLE reporter;
-                CREATE VIEW inner_view AS TABLE photos; CREATE VIEW outer_view AS TABLE inner_view;
-                GRANT INSERT, SELECT ON outer_view TO api;
-                CREATE VIEW totals AS SELECT count(*) FROM photos; GRANT ALL ON totals TO reporter;
-                CREATE VIEW own AS TABLE photos; ALTER VIEW own OWNER TO analyst; GRANT SELECT ON photos TO analyst""")
-
-        error = self.follow(1, 2)
-
-        self.assertIn("may not lease ids: api\n", error)
-        self.apply_hint(error)
-        self.assertIsNone(self.follow(2, 3, 4, 5, only=slice(1, None)))
-        with self.shards[0].connect("api") as api:
-            self.assert_shared([value(api, INSERT.replace("photos", "outer_view")), *self.insert()])
-
-    def test_rehearsal_rejects_a_role_that_inserts_only_into_a_partition(self):
-        for shard in self.shards:
-            shard.run("""CREATE TABLE photos (id bigint GENERATED BY DEFAULT AS IDENTITY) PARTITION BY RANGE (id);
-                CREATE TABLE part PARTITION OF photos DEFAULT; CREATE ROLE loader; GRANT INSERT ON part TO loader""")
-
-        self.assertIn("may not lease ids: loader\n", self.follow(1, 2))
-
-    def test_rehearsal_rejects_a_role_that_cannot_use_the_schema_of_dblink(self):
-        self.create_tables()
-        for shard in self.shards:
-            shard.run("CREATE SCHEMA extensions; CREATE EXTENSION dblink SCHEMA extensions")
-
-        # Step 1 prints a notice, because the extension exists.
-        error = self.follow(1, 2, edit=(r"\A\Z", "…"))
-
-        self.assertIn("may not lease ids: app\n", error)
-        self.apply_hint(error)
-        self.assertIsNone(self.follow(2, 3, 4, 5, only=slice(1, None)))
-        self.assert_shared(self.insert())
-
-    def test_switch_rejects_a_table_that_was_rebuilt_after_the_cap(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, 3, 4))
-        both = self.shards
-        self.shards = both[:1]
-        with both[0].connect("app") as app:
-            app.execute("CREATE TABLE rebuilt (id bigserial); DROP TABLE photos; ALTER TABLE rebuilt RENAME TO photos")
-
-        self.assertIn("sequence for photos_id_seq was dropped", self.follow(5))
-
-        both[0].run("CALL highwater.drop_plan()")
-        self.assertIn("set that name in highwater.plan", self.follow(2, 4, edit=ANY_NOTICES))
-        both[0].run(sql(2).replace("photos_id_seq1", "rebuilt_id_seq"))
-        self.shards = both
-        self.assertIsNone(self.follow(4, 5))
-        self.assert_shared(self.insert())
-
-    def test_dropped_table_leaves_the_plan_with_the_hint(self):
-        self.shards = self.shards[:1]
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, only=slice(3)))
-        self.shards[0].run("DROP TABLE albums")
-
-        self.apply_hint(self.follow(3))
-
-        self.assertIsNone(self.follow(3, 4, 5, edit=(" shard2.csv", "")))
-        self.assert_shared(self.insert())
-
-    def test_connection_with_a_wrong_setting_changes_nothing(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, only=slice(1)))
-        for file, cause in [(self.ca, "root certificate"), (self.home / "shards.token", "password")]:
-            moved = file.rename(self.home / "moved")
-            self.assertIn(cause, self.follow(1, only=slice(1, None)))
-            moved.rename(file)
-
-        self.assertIsNone(self.follow(1, 2, 3, 4, 5, only=slice(1, None)))
-        self.assert_shared(self.insert())
-
-    def test_import_rejects_a_sequence_with_another_name_on_one_shard(self):
-        self.create_tables()
-        self.shards[1].run("ALTER SEQUENCE photos_id_seq RENAME TO photos_id_seq1")
-        self.assertIsNone(self.follow(1, 2, edit=ANY_NOTICES))
-
-        self.assertIn("photos_id_seq is missing from shard2.csv", self.follow(3))
-
-        self.shards[1].run(sql(2))
-        self.shell("rm shard*.csv")
-        self.assertIsNone(self.follow(3, 4, 5))
-        self.assert_shared(self.insert())
-
-    def test_import_rejects_interleaved_shards_without_the_flag(self):
-        self.create_interleaved_tables(2)
-
-        error = self.follow(1, 2, 3)
-
-        self.assertIn("each value as one id, add --merge-shards", error)
-        self.assertIsNone(self.follow(3, 4, 5, only=slice(1, None), edit=MERGE_SHARDS))
-        first, second = self.insert()
-        self.assertEqual(second, first + 1)
-
-    def test_plan_with_too_many_sequences_is_corrected_after_a_partial_switch(self):
-        self.create_tables(more="DROP TABLE albums; CREATE SEQUENCE tickets AS integer")
-        self.assertIsNone(self.follow(1, 2, only=slice(3)))
-        self.assertIsNone(self.follow(3, 4))
-        self.assertIn("no column takes its ids directly from tickets", self.follow(5))
-        self.assertIn("already has a plan", self.follow(2))
-
-        error = self.follow(2, only=slice(1, None))
-
-        self.assertIn("tickets is already capped", error)
-        self.apply_hint(error)
-        self.assertIsNone(self.follow(2, 5, only=slice(1, None), edit=ANY_NOTICES))
-        self.assertEqual(self.shards[0].run(LOCAL_MAXIMUMS), [(2**31 - 1,)])
-        self.assert_shared(self.insert())
-
-    def test_dropped_plan_prints_the_statements_that_remove_its_caps(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, 3, 4))
-        shard = self.shards[0]
-
-        output = self.shell(f"psql -Xq {shlex.quote(shard.address())} -c 'CALL highwater.drop_plan()'").stdout
-
-        shard.run(re.search(r"undo that with (.*;)", output)[1])
-        self.assertEqual(sorted(shard.run(LOCAL_MAXIMUMS)), [(2**31 - 1,), (2**63 - 1,)])
-
-    def test_rehearsal_rejects_a_computed_default(self):
-        self.create_tables(more="ALTER TABLE photos ALTER id SET DEFAULT nextval('photos_id_seq') * 10")
-
-        self.assertIn("no column takes its ids directly from photos_id_seq", self.follow(1, 2))
-        self.assertEqual(self.insert(), [10, 10])
-
-    def test_rehearsal_rejects_another_use_of_the_sequence(self):
-        self.create_tables(more="CREATE TABLE labels (label text DEFAULT 'p' || nextval('photos_id_seq'))")
-
-        self.assertIn("label of table labels depends on sequence", self.follow(1, 2))
-        self.assertEqual(self.insert(), [1, 1])
-
-    def test_table_without_a_sequence_in_the_plan_is_an_error(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2))
-
-        with self.assertRaisesRegex(errors.RaiseException, "no sequence for these tables: albums"):
-            self.shards[0].run("CALL highwater.keep_tables('photos', 'albums')")
-
-        self.shards = self.shards[:1]
-        self.shards[0].run("CALL highwater.drop_plan()")
-        self.assertIsNone(self.follow(2, only=slice(1)))
-        self.shards[0].run("CALL highwater.keep_tables('photos', 'albums')")
-
-    def test_capped_sequence_leaves_the_plan_only_without_its_cap(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, only=slice(3)))
-        self.assertIsNone(self.follow(3, 4))
-
-        error = self.follow(2, only=slice(1, None))
-
-        self.assertIn("albums_id_seq is already capped", error)
-        self.apply_hint(error)
-        self.assertIsNone(self.follow(2, 5, only=slice(1, None)))
-        self.assertEqual(self.shards[0].run(LOCAL_MAXIMUMS), [(2**31 - 1,)])
-
-    def test_cap_rejects_a_shard_that_the_import_has_missed(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, 3))
-        self.shards[1].run("SELECT setval('photos_id_seq', 5000000)")
-
-        self.assertIn("photos_id_seq has passed its limit of 1000001", self.follow(4))
-
-        self.node.cli("sequence", "advance", "photos_id_seq", 6_000_000)
-        margins = self.home / "margins.json"
-        margins.write_text(margins.read_text().replace('"limit":1000001', '"limit":6000000'))
-        self.assertIsNone(self.follow(4, 5))
-        self.assertGreater(min(self.insert()), 6_000_000)
-
-    def test_missed_shard_joins_after_another_has_switched(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, 3))
-        first, missed = self.shards
-        missed.run("SELECT setval('photos_id_seq', 1000010)")
-        self.shards = [first]
-        self.assertIsNone(self.follow(4, 5))
-        ids = [id for (id,) in first.run("INSERT INTO photos SELECT FROM generate_series(1, 100) RETURNING id")]
-        self.shards = [missed]
-
-        self.assertIn("stop this sequence's writers now", self.follow(4))
-
-        self.node.cli("sequence", "advance", "photos_id_seq", 6_000_000)
-        margins = self.home / "margins.json"
-        margins.write_text(margins.read_text().replace('"limit":1000001', '"limit":6000000', 1))
-        self.assertIsNone(self.follow(4, 5))
-        self.shards = [first, missed]
-        self.assert_shared(ids + self.insert())
-
-    def test_switch_rejects_a_sequence_without_its_cap(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, 3))
-
-        self.assertIn("run cap.sql on every shard", self.follow(5))
-
-        self.assertEqual(self.insert(), [1, 1])
-        self.assertIsNone(self.follow(4, 5))
-        self.assert_shared(self.insert())
-
-    def test_switch_rejects_a_stored_id_above_the_margin(self):
-        self.create_tables()
-        self.assertIsNone(self.follow(1, 2, 3, 4))
-        self.shards[0].run("INSERT INTO photos VALUES (5000000)")
-
-        self.assertIn("photos has the id 5000000", self.follow(5))
-
-        self.assertEqual(self.insert(), [1, 1])
-        self.node.cli("sequence", "advance", "photos_id_seq", 5_000_000)
-        self.assertIsNone(self.follow(5))
-        self.assertGreater(min(self.insert()), 5_000_000)
+        self.follow(GUIDE, "Tests and staging")
+        self.node.kill()
+        self.assertEqual(self.save("Photo", ["staging"]), [wide[0] + 1, wide[0] + 2, wide[0] + 3])
