@@ -25,10 +25,16 @@ SET LOCAL search_path = pg_catalog, pg_temp;
 CREATE EXTENSION IF NOT EXISTS dblink SCHEMA public;
 CREATE SCHEMA IF NOT EXISTS highwater;
 
--- Makes lastval() return the connection's latest id. The value that it stores has no meaning.
---
 -- No sequence is created as UNLOGGED, because some releases of PostgreSQL corrupt a new one when a
--- replica is promoted.
+-- replica is promoted. Release 0.6.0 created two, which are replaced only if that has happened.
+BEGIN
+    PERFORM pg_sequence_last_value(to_regclass('highwater.calls')), pg_sequence_last_value(to_regclass('highwater.last_id'));
+EXCEPTION WHEN internal_error THEN
+    DROP FUNCTION IF EXISTS highwater.as_lastval;
+    DROP SEQUENCE highwater.calls, highwater.last_id;
+END;
+
+-- Makes lastval() return the connection's latest id. The value that it stores has no meaning.
 CREATE SEQUENCE IF NOT EXISTS highwater.last_id MINVALUE 0 CYCLE;
 
 -- Returns its argument, and makes it the result of lastval(). That follows the sequence of the latest

@@ -117,7 +117,7 @@ impl<'a> Inspection<'a> {
                     )));
                 }
                 Source::Unsupported(sequence) => {
-                    problems.push(counts_locally(sequence.mark_hint()))
+                    problems.push(counts_locally(sequence.mark_hint()));
                 }
                 // Only the application knows whether these ids are unique.
                 Source::Function | Source::UnusedSequence => warnings.push(Finding::new(

@@ -1,58 +1,65 @@
-//! Runs the tests of the column default for PostgreSQL, of its guide and of its example.
+//! Runs the tests of the column default for PostgreSQL, of its commands and of its guide.
 
 use super::python::{assert_passes, assert_passes_with};
 
 const NEWEST_POSTGRES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/postgres/bin");
 
-#[tokio::test]
-async fn column_default_works_as_documented() {
-    assert_passes("test_postgres_default").await;
+/// Defines two tests for each `unittest` name: one for the system's PostgreSQL, which gets the
+/// attribute, and a release test for the newest.
+macro_rules! postgres_tests {
+    ($($(#[$attribute:meta])? $name:ident: $tests:literal,)*) => {
+        $(
+            #[tokio::test]
+            $(#[$attribute])?
+            async fn $name() {
+                assert_passes($tests).await;
+            }
+        )*
+
+        mod newest {
+            use super::{NEWEST_POSTGRES, assert_passes_with};
+            $(
+                #[tokio::test]
+                #[ignore = "tests another PostgreSQL: run scripts/test-release"]
+                async fn $name() {
+                    let programs = ("HIGHWATER_TEST_POSTGRES", NEWEST_POSTGRES);
+                    assert_passes_with($tests, &[programs]).await;
+                }
+            )*
+        }
+    };
 }
 
-#[tokio::test]
-async fn shards_repeat_no_id_through_faults() {
-    assert_passes("test_shards.Faults").await;
-}
+postgres_tests! {
+    column_default_works_as_documented: "test_postgres_default",
+    shards_repeat_no_id_through_faults: "test_shards.Faults",
+    buffers_work_as_documented: "test_postgres_buffer",
+    copies_do_not_use_the_buffer_of_their_source: "test_postgres_copies.Copies",
+    reserve_covers_an_outage: "test_postgres_outages.OneNode",
+    dump_of_converted_tables_gives_their_stored_ids: "test_converted_dump",
 
-#[tokio::test]
-async fn example_merges_two_shards_after_a_leader_kill() {
-    assert_passes("test_shards.Example").await;
-}
+    commands_connect_as_psql_does: "test_postgres_connections",
+    convert_handles_common_schemas: "test_postgres_convert.Schemas",
+    convert_refuses_before_the_first_switch: "test_postgres_convert.Refusals",
+    convert_handles_roles_tokens_and_publications: "test_postgres_convert.Setups",
+    convert_finishes_after_a_kill_at_each_step: "test_postgres_interruptions",
+    check_finds_each_problem: "test_postgres_convert.Check",
+    guard_and_stand_in_work_as_documented: "test_postgres_guard",
+    recipes_of_the_shard_pages_work: "test_shard_guide.Recipes",
+    example_merges_two_shards_after_a_leader_kill: "test_shards.Example",
 
-#[tokio::test]
-async fn guide_converts_running_shards() {
-    assert_passes("test_shard_guide").await;
-}
-
-async fn assert_passes_on_the_newest_postgres(tests: &str) {
-    assert_passes_with(tests, &[("HIGHWATER_TEST_POSTGRES", NEWEST_POSTGRES)]).await;
-}
-
-#[tokio::test]
-#[ignore = "tests another PostgreSQL: run scripts/test-release"]
-async fn column_default_works_on_the_newest_postgres() {
-    assert_passes_on_the_newest_postgres("test_postgres_default").await;
-}
-
-#[tokio::test]
-#[ignore = "tests another PostgreSQL: run scripts/test-release"]
-async fn shards_repeat_no_id_on_the_newest_postgres() {
-    assert_passes_on_the_newest_postgres("test_shards").await;
-}
-
-#[tokio::test]
-#[ignore = "tests another PostgreSQL: run scripts/test-release"]
-async fn guide_converts_shards_on_the_newest_postgres() {
-    assert_passes_on_the_newest_postgres("test_shard_guide.Conversion").await;
-}
-
-#[tokio::test]
-#[ignore = "tests another PostgreSQL: run scripts/test-release"]
-async fn guide_survives_mistakes_on_the_newest_postgres() {
-    assert_passes_on_the_newest_postgres("test_shard_guide.Mistakes").await;
-}
-
-#[tokio::test]
-async fn dump_of_converted_tables_gives_their_stored_ids() {
-    assert_passes("test_converted_dump").await;
+    #[ignore = "tests load: run scripts/test-release"]
+    buffers_repeat_no_id_through_copies_under_load: "test_postgres_copies.UnderLoad",
+    #[ignore = "tests availability: run scripts/test-release"]
+    buffers_survive_failed_nodes: "test_postgres_outages.ThreeNodes",
+    #[ignore = "tests availability: run scripts/test-release"]
+    lost_first_node_fails_no_insert: "test_postgres_convert.LostNode",
+    #[ignore = "tests an application: run scripts/test-release"]
+    django_project_follows_the_guide: "test_shard_guide.Django",
+    #[ignore = "tests an application: run scripts/test-release"]
+    declared_models_have_no_drift: "test_shard_models",
+    #[ignore = "extends compat::sql_scripts: run scripts/test-release"]
+    scripts_convert_running_shards: "test_shard_scripts.Conversion",
+    #[ignore = "extends compat::sql_scripts: run scripts/test-release"]
+    scripts_survive_mistakes: "test_shard_scripts.Mistakes",
 }

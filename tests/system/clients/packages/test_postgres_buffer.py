@@ -384,6 +384,19 @@ class Upgrade(IdCase):
 
         self.assert_distinct(self.ids)
 
+    def test_script_replaces_a_sequence_that_a_promotion_has_corrupted(self):
+        file = self.server.home / "data" / value(self.admin, "SELECT pg_relation_filepath('highwater.last_id')")
+        self.server.stop()
+        file.write_bytes(bytes(file.stat().st_size))
+        self.server.start()
+        with connect(self.writers[0]) as app:
+            with self.assertRaisesRegex(errors.InternalError_, "bad magic number"):
+                insert(app)
+
+            install(self.server, self.database)
+
+            self.assert_distinct(insert(app, 100))
+
     def test_convert_fails_no_insert_and_keeps_the_order_until_the_owner_chooses(self):
         with Load(self.writers, self.ids) as load:
             load.wait_for_ids(500)

@@ -158,7 +158,7 @@ class Refusals(Conversion):
         self.assertTrue(shard.is_untouched())
         self.assertEqual(self.cluster.cli("token", "list").count("postgres-"), tokens)
 
-    def test_converted_shard_is_not_moved_to_another_cluster(self):
+    def test_converted_shard_moves_to_another_cluster_only_by_the_documented_steps(self):
         shard = self.shard()
         self.convert(shard)
         other = ListeningCluster(self, size=1)
@@ -167,6 +167,15 @@ class Refusals(Conversion):
         self.assertIn("belongs to the cluster", other.postgres("check", shard, code=CHECK_FAILED))
 
         self.check(shard)
+        before = shard.insert()
+        self.cluster.cli("sequence", "retire", self.sequence)
+        moved = self.directory() / "moved.json"
+        moved.write_text(self.cluster.cli("sequence", "export", self.sequence, "--move"))
+        other.cli("sequence", "import", moved)
+        shard.run("DROP SERVER highwater CASCADE", "postgres")
+        other.convert(shard)
+        other.postgres("discard", shard)
+        self.assert_shared(shard.insert(), above=before)
 
     def test_code_that_names_the_sequence_but_not_its_harmless_neighbors(self):
         function = """CREATE OR REPLACE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
