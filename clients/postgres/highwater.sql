@@ -801,18 +801,22 @@ BEGIN
 END $$;
 
 -- Returns an id from a buffer, normally without its lock. Within a CASE, PostgreSQL evaluates these
--- operands from left to right, which is the order that the buffer's invariant needs.
+-- operands from left to right, which is the order that the buffer's invariant needs. PL/pgSQL plans the
+-- expression once per connection, whereas SQL would add it to the planning of every statement.
 CREATE OR REPLACE FUNCTION highwater.take(sequence_name text, counter regclass, last regclass, stamp regclass) RETURNS bigint
-RETURN CASE
-    WHEN has_server_privilege('highwater', 'USAGE')
-        AND highwater.is_fresh(stamp, counter)
-        AND pg_sequence_last_value(last) >= nextval(counter)
-    THEN currval(counter)
-    ELSE highwater.take_slowly(sequence_name)
-END;
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE
+        WHEN pg_catalog.has_server_privilege('highwater', 'USAGE')
+            AND highwater.is_fresh(stamp, counter)
+            AND pg_catalog.pg_sequence_last_value(last) OPERATOR(pg_catalog.>=) pg_catalog.nextval(counter)
+        THEN pg_catalog.currval(counter)
+        ELSE highwater.take_slowly(sequence_name)
+    END;
+END $$;
 
 -- Defines highwater.next_id, which returns a new id of the Highwater sequence with exactly this name.
--- The planner inlines it, so that an id from a buffer costs no call of PL/pgSQL.
+-- The planner inlines it, and thereby finds the registers once per statement instead of once per row.
 CREATE OR REPLACE PROCEDURE highwater.inline_next_id() LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     CREATE OR REPLACE FUNCTION highwater.next_id(sequence_name text) RETURNS bigint VOLATILE

@@ -25,7 +25,7 @@ class Buffers(ConvertedShard):
     def test_default_is_inlined(self):
         plan = str(self.app.execute(f"EXPLAIN VERBOSE {INSERT}").fetchall())
 
-        self.assertIn("currval", plan)
+        self.assertIn("highwater.take(", plan)
         self.assertNotRegex(plan, r"highwater\.(?!take_slowly)\w+\(")
 
     def test_quiet_table_has_a_small_reserve(self):
@@ -414,5 +414,5 @@ class Upgrade(IdCase):
             self.cluster.convert(self.address, "--max-age", "1s")
             load.wait_for_ids(500)
         self.assert_follows_an_advance()
-        self.assertIn("currval", str(self.admin.execute(f"EXPLAIN VERBOSE {INSERT}").fetchall()))
+        self.assertIn("highwater.take(", str(self.admin.execute(f"EXPLAIN VERBOSE {INSERT}").fetchall()))
         self.assert_distinct(self.ids)
