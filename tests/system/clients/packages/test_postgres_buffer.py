@@ -26,7 +26,7 @@ class Buffers(ConvertedShard):
         plan = str(self.app.execute(f"EXPLAIN VERBOSE {INSERT}").fetchall())
 
         self.assertIn("highwater.take(", plan)
-        self.assertNotRegex(plan, r"highwater\.(?!take_slowly)\w+\(")
+        self.assertNotRegex(plan, r"highwater\.(?!take\()\w+\(")
 
     def test_quiet_table_has_a_small_reserve(self):
         self.create()
