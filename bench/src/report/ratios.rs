@@ -98,7 +98,7 @@ pub(super) fn releases(results: &Results) -> String {
 }
 
 /// Summarizes the throughput of `work` relative to the faster way to use replicated Redis.
-pub(super) fn to_replicated_redis(results: &Results, work: Work) -> Option<Spread> {
+fn to_replicated_redis(results: &Results, work: Work) -> Option<Spread> {
     let ways = Subject::REPLICATED_REDIS.into_iter();
     let ratios = ways.filter_map(|subject| results.ratio(work, Work { subject, ..work }, rate));
     ratios.min_by(|one, other| one.median.total_cmp(&other.median))
