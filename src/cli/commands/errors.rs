@@ -33,12 +33,21 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
                 let status = or_dash(doc.status);
                 table.row([doc.code, &status, doc.outcome])
             });
-            output.data(table, &json!({"errors": all}))?;
+            // These have their own JSON list, because each entry of `errors` has an outcome.
+            let own: Vec<CliErrorDoc> = cli_error_docs().collect();
+            let table = own
+                .iter()
+                .fold(table, |table, doc| table.row([doc.code, "-", "-"]));
+            output.data(table, &json!({"errors": all, "cli_errors": own}))?;
         }
         Some(code) => {
-            let found = error_docs().find(|doc| doc.is_named(code));
-            let found = found.ok_or_else(|| CliError::NoCode { code: code.clone() })?;
-            output.data(&found, &found)?;
+            if let Some(found) = error_docs().find(|doc| doc.is_named(code)) {
+                output.data(&found, &found)?;
+            } else if let Some(found) = cli_error_docs().find(|doc| doc.code == code.as_str()) {
+                output.data(&found, &found)?;
+            } else {
+                return Err(CliError::NoCode { code: code.clone() });
+            }
         }
     }
     Ok(Exit::Ok)
@@ -93,6 +102,43 @@ impl fmt::Display for ErrorDoc {
     }
 }
 
+/// The documentation of a code that only the command line reports.
+#[derive(Debug, Serialize)]
+struct CliErrorDoc {
+    code: &'static str,
+    exits: Vec<u8>,
+    what: &'static str,
+}
+
+/// Returns the table rows that document the command line's own codes.
+fn cli_error_rows() -> impl Iterator<Item = &'static str> {
+    let section = PAGE.lines().skip_while(|line| *line != "## Command line");
+    section.filter(|line| line.starts_with("| `"))
+}
+
+fn cli_error_docs() -> impl Iterator<Item = CliErrorDoc> {
+    cli_error_rows().filter_map(CliErrorDoc::parse)
+}
+
+impl CliErrorDoc {
+    /// Parses a row of three cells: the code, its exit codes and its meaning.
+    fn parse(row: &'static str) -> Option<Self> {
+        let (code, rest) = row.strip_prefix("| `")?.split_once("` | ")?;
+        let (exits, what) = rest.strip_suffix(" |")?.split_once(" | ")?;
+        let exits = exits.split(", ").map(|exit| exit.parse::<u8>().ok());
+        let exits = exits.collect::<Option<Vec<u8>>>()?;
+        Some(Self { code, exits, what })
+    }
+}
+
+impl fmt::Display for CliErrorDoc {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { code, exits, what } = self;
+        let exits: Vec<String> = exits.iter().map(ToString::to_string).collect();
+        write!(f, "{code}\n\nexit code {}\n\n{what}", exits.join(" or "))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use highwater_common::wire::ProblemCode;
@@ -125,8 +171,23 @@ mod tests {
     }
 
     #[test]
+    fn every_row_of_the_command_line_is_parsed() {
+        assert_eq!(cli_error_docs().count(), cli_error_rows().count());
+    }
+
+    #[test]
+    fn command_line_code_is_printed_with_its_exit_codes() {
+        let found = cli_error_docs().find(|doc| doc.code == "cannot_listen");
+
+        let text = found.unwrap().to_string();
+
+        assert!(text.starts_with("cannot_listen\n\nexit code 1 or 2\n\nThe"));
+    }
+
+    #[test]
     fn error_docs_fit_in_80_columns() {
         let lines = error_docs().flat_map(|doc| doc.section.lines());
+        let lines = lines.chain(cli_error_docs().map(|doc| doc.what));
 
         let wide: Vec<&str> = lines.filter(|line| line.chars().count() > 80).collect();
 

@@ -170,6 +170,7 @@ fn errors_command_accepts_the_names_that_clients_report() {
         ("ErrFenced", "fenced"),
         ("UnknownOutcome", "unknown_outcome"),
         ("Unavailable", "unavailable"),
+        ("shard_denied", "shard_denied"),
     ] {
         let output = highwater(&["errors", name]);
 

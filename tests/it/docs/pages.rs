@@ -136,7 +136,7 @@ async fn chaos_page_examples_print_documented_output() {
     let urls = cluster.urls();
 
     let console_examples =
-        console_examples(read_section("docs/internals/testing.md", "Chaos testing"));
+        console_examples(read_section("docs/operate/verify.md", "Chaos testing"));
 
     assert_eq!(console_examples.len(), 3, "the page has its commands");
     for (command, output) in console_examples {
@@ -214,10 +214,8 @@ async fn load_page_examples_print_documented_output() {
 fn verifying_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
 
-    let console_examples = console_examples(read_section(
-        "docs/internals/testing.md",
-        "Verify a history",
-    ));
+    let console_examples =
+        console_examples(read_section("docs/operate/verify.md", "Verify a history"));
 
     assert!(console_examples.len() >= 6, "the page has its examples");
     for (command, output) in console_examples {

@@ -34,7 +34,7 @@ async fn examples_print_documented_output() {
 #[tokio::test]
 async fn every_layout_has_its_documented_values() {
     let (_node, url, directory) = start().await;
-    let reference = read_page("docs/reference/http-api.md");
+    let reference = read_page("docs/reference/sequences.md");
     let (_, table) = reference.split_once("| Layout |").unwrap();
     let rows = table.lines().skip(2).take_while(|row| !row.is_empty());
     let rows: Vec<Vec<&str>> = rows.map(|row| row.split(" | ").collect()).collect();

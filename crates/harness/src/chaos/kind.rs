@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn every_kind_is_documented() {
-        let page = include_str!("../../../../docs/internals/testing.md");
+        let page = include_str!("../../../../docs/operate/verify.md");
         for kind in Kind::ALL {
             let lane = format!("{:?}", kind.lane()).to_lowercase();
             let row = format!("| `{kind}` | {lane} | {} |", kind.what());

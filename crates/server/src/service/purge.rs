@@ -115,7 +115,7 @@ struct Contents<'a> {
 }
 
 /// Checks the request, and returns its command and the response to a complete purge. The checks are
-/// in the order of "Purges" in docs/reference/http-api.md.
+/// in the order of "Purges" in docs/reference/sequences.md.
 fn preview(
     table: &Table,
     request: &PurgeBody,

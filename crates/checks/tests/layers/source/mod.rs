@@ -1,6 +1,7 @@
 //! Checks on the repository's source and docs, and the helper that reads the source files for them.
 
 mod bounds;
+mod error_codes;
 mod guarantees;
 mod layer_violations;
 mod links;
