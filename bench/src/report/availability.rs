@@ -50,6 +50,8 @@ pub(super) fn failovers(results: &Results) -> String {
     }
     let caption = "The leader receives a signal while workers send requests to the other nodes. The outage is the\n\
         time from the signal to the next grant. For a shutdown, it is the longest pause between grants.\n\
-        Errors and stalled requests are totals of all trials.";
+        Errors and stalled requests are totals of all trials.\n\n\
+        A silent loss compares different timeouts, because each system uses its default. Highwater waits\n\
+        [240 ms](configuration.md#election-timing) before an election, and etcd about 1,000 ms.";
     captioned(caption, &rows)
 }

@@ -101,7 +101,7 @@ impl Threads {
 
 impl Default for Threads {
     /// Returns half of the CPU cores, but 1 to 4. The other cores are left for disk I/O and the
-    /// kernel. Fewer threads need fewer cross-thread wakeups, and more than 4 add no throughput.
+    /// kernel. Fewer threads need fewer cross-thread wakeups.
     fn default() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         Self {
