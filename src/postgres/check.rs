@@ -23,6 +23,7 @@ use crate::import::existing::{self, value};
 /// The result of a check. It has failed if there are problems.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
+    pub(crate) cluster: String,
     pub(crate) shards: Vec<ShardReport>,
     pub(crate) problems: Vec<Finding>,
     pub(crate) warnings: Vec<Finding>,
@@ -78,6 +79,7 @@ pub(crate) async fn run(
     let existing = existing::read(client, names).await?;
 
     let mut report = Report {
+        cluster,
         shards: surveys.iter().map(ShardReport::of).collect(),
         problems: findings::disagreements(surveys, selection),
         warnings: split_tables(surveys, selection),

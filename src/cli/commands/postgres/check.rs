@@ -31,7 +31,7 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let client = args.connect.client()?;
+    let client = args.connect.unpinned_client()?;
     let surveys = Survey::read_all(args.shards.connect().await?).await?;
     let report = match check::run(&surveys, &client, &args.tables.selection()).await {
         Ok(report) => report,
@@ -44,6 +44,7 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
             return Err(error.into());
         }
     };
+    args.connect.pin().warn_of_mismatch(&report.cluster, output);
     for warning in &report.warnings {
         note("warning", warning, output);
     }

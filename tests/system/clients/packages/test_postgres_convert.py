@@ -138,6 +138,16 @@ class Refusals(Conversion):
 
         self.assertTrue(shard.is_untouched())
 
+    def test_other_cluster_than_the_pinned_one_about_which_check_only_warns(self):
+        shard = self.shard()
+        pin = ["--cluster-id", "0123456789abcdef" * 2]
+
+        self.assert_refused(shard, options=[*pin, "--dry-run"], words="HIGHWATER_CLUSTER_ID")
+        self.assert_refused(shard, options=pin, words="HIGHWATER_CLUSTER_ID")
+
+        self.convert(shard)
+        self.assertIn("HIGHWATER_CLUSTER_ID", self.check(shard, *pin))
+
     def test_cluster_without_tokens(self):
         listener = f"127.0.0.1:{claim_port(self)}"
         cluster = Cluster(self, size=1, arguments=["--postgres-listen", listener])
