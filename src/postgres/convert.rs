@@ -13,6 +13,9 @@
 //! shards are capped below that id. Each step is atomic on its shard and can be repeated, so another
 //! run finishes an interrupted one. Only one sequence is capped at a time, so a margin has to last
 //! only for these steps.
+//!
+//! A database with the stand-in is an exception. Its link replaces the function before these steps,
+//! so the preview warns that its writers must be stopped.
 
 use highwater_client::{Client, Run};
 use highwater_common::sequence::SequenceName;

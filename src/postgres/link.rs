@@ -133,7 +133,7 @@ pub(super) struct Probe {
 impl Probe {
     /// Connects from the shard to each node.
     pub(super) async fn run(transaction: Transaction<'_>) -> Result<Self, Error> {
-        let count = "SELECT greatest(cardinality(highwater.node_addresses()), 1)";
+        let count = "SELECT cardinality(highwater.node_addresses())";
         let mut probe = Self::default();
         for node in 0..transaction.read(count).await?.pop().unwrap_or(1) {
             match probe_node(transaction, node, &[]).await? {

@@ -97,7 +97,7 @@ impl Shard {
         let shards = each(addresses, Self::connect).await?;
         let mut listed = BTreeMap::new();
         for shard in &shards {
-            // A repeated address usually stands in the place of a shard that is missing.
+            // A repeated address usually means that another shard is missing.
             if let Some(other) = listed.insert(&shard.setup.identity, shard) {
                 let what = format!("{other} and {shard} are the same database");
                 return Err(Finding::new(what, "list each shard once").into());

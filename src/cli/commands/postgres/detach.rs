@@ -24,7 +24,7 @@ pub(super) struct Args {
     /// URL, connection string or name of the database, as for psql
     #[arg(value_name = "DATABASE")]
     database: String,
-    /// Detach a copy that cannot be told from a shard, such as a clone of its disk
+    /// Detach a copy that looks like a shard, such as a clone of its disk
     #[arg(long)]
     force: bool,
     /// Do not ask for confirmation
