@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -14,10 +15,13 @@ use crate::process::{self, Server, User};
 use crate::report::data::{PIPELINE, Subject};
 
 const KEY: &str = "counter";
+/// The pause after the replicas are online. Each still rewrites its append-only file, and reports
+/// its offsets only once per second.
+const REPLICA_SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Keys created per pipeline.
 const CREATE_BATCH: usize = 1000;
 /// Waits until the primary and 1 replica have fsynced the connection's writes. It must not directly
-/// follow a write in a pipeline, for the reason in docs/reference/benchmarks.md.
+/// follow a write in a pipeline, for the reason in bench/README.md.
 const WAITAOF: &str = "*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
 /// Its reply is an array of 2 numbers.
 const WAITAOF_LINES: usize = 3;
@@ -106,6 +110,9 @@ impl Peer for Redis {
             };
             for server in servers {
                 server.wait_until_ready(counts).await?;
+            }
+            if let Durability::Replicated = self.durability {
+                tokio::time::sleep(REPLICA_SETTLE_TIME).await;
             }
             Ok(())
         })
