@@ -110,9 +110,13 @@ impl<'p> Bench<'p> {
     }
 
     /// Measures one load, checks its grants and records its sample.
-    pub(crate) async fn load(&mut self, spec: LoadSpec<'_>, round: u32) -> Result<(), BenchError> {
+    pub(crate) async fn load(
+        &mut self,
+        spec: LoadSpec<'_>,
+        measured: Duration,
+        round: u32,
+    ) -> Result<(), BenchError> {
         let warm = self.plan.warm();
-        let measured = self.plan.measured();
         let mut load = ActiveLoad::start(spec, &self.directory).await?;
         load.workers.run_for(warm).await;
         let begin_ns = load.workers.now_ns();

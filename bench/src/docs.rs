@@ -2,6 +2,8 @@
 
 use std::path::Path;
 
+use serde_json::Value;
+
 use crate::error::BenchError;
 use crate::report::data::Run;
 use crate::report::{headlines, plot, scale, tables};
@@ -9,6 +11,8 @@ use crate::report::{headlines, plot, scale, tables};
 /// The markers around the generated part of a page.
 const BEGIN: &str = "<!-- generated from benchmarks.json: begin -->\n";
 const END: &str = "<!-- generated from benchmarks.json: end -->\n";
+/// Parts in the data file of release 0.6.0 that repeat loads of the `load` part. They are ignored.
+const RETIRED_PARTS: [&str; 2] = ["configurations", "protocols"];
 
 /// Replaces the parts of `run` in the data file and keeps the others. Then regenerates the pages
 /// and the plot.
@@ -20,7 +24,13 @@ pub(crate) fn update(docs: &Path, run: &Run) -> Result<(), BenchError> {
         Run::default()
     };
     stored.parts.extend(run.parts.clone());
-    let text = serde_json::to_string(&stored).map_err(BenchError::data(&path))?;
+    replace(docs, &stored)
+}
+
+/// Replaces the whole data file with `run`. Then regenerates the pages and the plot.
+pub(crate) fn replace(docs: &Path, run: &Run) -> Result<(), BenchError> {
+    let path = docs.join("benchmarks.json");
+    let text = serde_json::to_string(run).map_err(BenchError::data(&path))?;
     // One sample per line keeps diffs readable.
     write(
         &path,
@@ -49,7 +59,11 @@ pub(crate) fn regenerate(docs: &Path) -> Result<(), BenchError> {
 /// Reads the data file. Fails if any part is invalid, because a run would otherwise overwrite the
 /// file without that part.
 fn read_data(path: &Path) -> Result<Run, BenchError> {
-    serde_json::from_str(&read(path)?).map_err(BenchError::data(path))
+    let mut data: Value = serde_json::from_str(&read(path)?).map_err(BenchError::data(path))?;
+    if let Some(Value::Object(parts)) = data.get_mut("parts") {
+        parts.retain(|name, _| !RETIRED_PARTS.contains(&name.as_str()));
+    }
+    serde_json::from_value(data).map_err(BenchError::data(path))
 }
 
 fn read(path: &Path) -> Result<String, BenchError> {
@@ -91,7 +105,7 @@ mod tests {
 
     #[test]
     fn benchmark_tables_and_plot_match_data() {
-        let run = serde_json::from_str(&read_page("docs/benchmarks.json")).unwrap();
+        let run = read_data(Path::new("../docs/benchmarks.json")).unwrap();
 
         let hint = "does not match docs/benchmarks.json: run `scripts/bench page`";
         for (page, generated) in [

@@ -10,7 +10,7 @@ use crate::checker::Received;
 use crate::error::BenchError;
 use crate::load::Workers;
 use crate::measurement::rounded;
-use crate::peers::{self, Offer, Peer, Setup};
+use crate::peers::{self, Offer, Peer, Setup, Timeouts};
 use crate::plan::System;
 use crate::process::{Server, WAIT_TIMEOUT};
 use crate::report::data::{Failover, Failure, Sample};
@@ -51,6 +51,12 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         };
         let created = peers::create(bench, system);
         systems.extend(bench.record_failure(created).map(|peer| (peer, intervals)));
+    }
+    if !bench.plan.systems(&[System::Etcd]).is_empty() {
+        let created = peers::etcd(bench, Timeouts::Highwater);
+        if let Some(tuned) = bench.record_failure(created) {
+            systems.push((Box::new(tuned), vec![(Silence, 3)]));
+        }
     }
     run_trials(bench, systems, bench.plan.trials).await
 }

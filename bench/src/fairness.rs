@@ -14,15 +14,13 @@ use crate::measurement::{Latencies, rounded, u64_to_f64};
 use crate::peers::{self, Highwater, Offer, Setup};
 use crate::process::WAIT_TIMEOUT;
 use crate::report::data::{Sample, Subject};
-use crate::report::fairness::{Background, Fairness};
+use crate::report::fairness::{Background, Fairness, LOAD_FACTOR};
 use crate::report::sizing::Listener;
 use crate::sequences::create_sequences;
 
 const LIGHT_SEQUENCE: &str = "light";
 /// The light client's longest pause before a request.
 const THINK_TIME_MAX: Duration = Duration::from_millis(4);
-/// The duration of a measurement, as a multiple of `--secs`.
-const LOAD_FACTOR: u32 = 2;
 const SCRAPES: usize = 3;
 
 /// Runs all background loads in each round, and alternates their order.
@@ -33,7 +31,7 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let keys = Background::Pipeline.ids();
     create_sequences(&cluster.addresses_from(0), spread_name, keys).await?;
     let mut backgrounds = Background::ALL;
-    for round in 1..=bench.plan.rounds.div_ceil(2) {
+    for round in 1..=bench.plan.rounds {
         for background in backgrounds {
             cluster.wait_until_ready(&mut servers).await?;
             let sample = measure(bench, &cluster, background, round).await?;

@@ -6,11 +6,9 @@
 //! ([`peers`], [`process`]), sends requests ([`load`]), verifies every grant ([`checker`]) and
 //! records samples. [`report`] turns the samples into tables and a plot.
 
-mod back_to_back;
 mod bench;
 mod checker;
 mod clients;
-mod configurations;
 mod delay;
 mod docs;
 mod error;
@@ -27,7 +25,9 @@ mod peers;
 mod plan;
 mod pool;
 mod process;
+mod releases;
 mod report;
+mod round_trip;
 mod rounds;
 mod sequences;
 mod shards;
@@ -87,11 +87,14 @@ fn run(plan: &Plan) -> Result<(), BenchError> {
             log_progress(&format!("logs and data are kept in {}", kept.display()));
             failed.push(part.name());
         }
-        if !results.samples.is_empty() {
+        // In a partial run, a part that measured nothing keeps its stored results.
+        if plan.is_full() || !results.samples.is_empty() {
             run.parts.insert(part, results);
         }
-        if let Some(docs) = &plan.docs {
-            docs::update(docs, &run)?;
+        match &plan.docs {
+            Some(docs) if plan.is_full() => docs::replace(docs, &run)?,
+            Some(docs) => docs::update(docs, &run)?,
+            None => {}
         }
     }
     let text = [report::tables(&run), report::previous_release(&run)].concat();
@@ -107,9 +110,8 @@ fn run(plan: &Plan) -> Result<(), BenchError> {
 async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
     match part {
         Part::Load => rounds::run(bench).await,
-        Part::Configurations => configurations::run(bench).await,
-        Part::Protocols => back_to_back::protocols(bench).await,
-        Part::RoundTrip => back_to_back::round_trip(bench).await,
+        Part::Releases => releases::run(bench).await,
+        Part::RoundTrip => round_trip::run(bench).await,
         Part::Failover => failover::run(bench).await,
         Part::Memory => memory::run(bench).await,
         Part::Sizing => sizing::run(bench).await,

@@ -8,6 +8,9 @@ use clap::{Parser, Subcommand, ValueEnum};
 
 use crate::report::data::Part;
 
+/// The duration of a headline load, as a multiple of `--secs`.
+const HEADLINE_FACTOR: u32 = 10;
+
 /// Benchmark Highwater against hardware limits and other id generators
 #[derive(Debug, Parser)]
 #[command(name = "scripts/bench", bin_name = "scripts/bench")]
@@ -39,7 +42,7 @@ pub(crate) struct Plan {
     /// The Cargo profile of that binary, if it is not dist; the page states it
     #[arg(long, value_name = "PROFILE")]
     pub(crate) build: Option<String>,
-    /// The dist build of the previous release, for the `configurations` part
+    /// The dist build of the previous release, for the `releases` part
     #[arg(long, value_name = "FILE")]
     pub(crate) previous: Option<PathBuf>,
     /// Systems to measure; parts other than `load` always include Highwater [default: all]
@@ -48,10 +51,10 @@ pub(crate) struct Plan {
     /// Parts to run [default: all, or `load` with --only]
     #[arg(long, value_name = "PART,…", value_delimiter = ',')]
     parts: Vec<Part>,
-    /// Number of interleaved rounds; some parts run a multiple or a fraction of it
-    #[arg(long, value_name = "N", default_value_t = 5)]
+    /// Number of interleaved rounds
+    #[arg(long, value_name = "N", default_value_t = 3)]
     pub(crate) rounds: u32,
-    /// Duration of each measurement
+    /// Duration of an ordinary load; a headline load lasts 10 times as long
     #[arg(long, value_name = "SECONDS", default_value_t = 1.0)]
     secs: f64,
     /// Warm-up before each measurement, in milliseconds
@@ -80,24 +83,28 @@ pub(crate) struct Plan {
     /// Path of the tsoracle binary
     #[arg(long, value_name = "FILE", default_value = "tsoracle")]
     pub(crate) tsoracle: PathBuf,
-    /// Save each part to benchmarks.json in this directory, keep the file's other parts, and
-    /// regenerate the pages and the plot
+    /// Save each part to benchmarks.json in this directory, and regenerate the pages and the plot;
+    /// with --parts or --only, the file keeps its other parts
     #[arg(long, value_name = "DIR")]
     pub(crate) docs: Option<PathBuf>,
 }
 
-/// A system to measure.
+/// A system to measure. A round follows this order, which keeps compared systems close in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum System {
     /// A 3-node Highwater cluster
     Highwater,
     /// The same with TLS, a token, the peer secret and the grant log
     Production,
+    Etcd,
+    Tsoracle,
     /// The disk, the loopback network and an in-memory HTTP handler
     Limits,
-    Tsoracle,
-    Etcd,
+    /// A Redis primary with 2 replicas
+    ReplicatedRedis,
     Redis,
+    /// Highwater's Redis and PostgreSQL listeners
+    Listeners,
     Postgres,
     Mariadb,
 }
@@ -122,6 +129,11 @@ impl Plan {
         }
     }
 
+    /// Returns whether the run measures all parts and all systems.
+    pub(crate) fn is_full(&self) -> bool {
+        self.parts.is_empty() && self.only.is_empty()
+    }
+
     /// Returns those of `systems` that `--only` selects.
     pub(crate) fn systems(&self, systems: &[System]) -> Vec<System> {
         let is_selected = |system: &System| self.only.is_empty() || self.only.contains(system);
@@ -134,6 +146,11 @@ impl Plan {
 
     pub(crate) fn measured(&self) -> Duration {
         Duration::try_from_secs_f64(self.secs).unwrap_or_default()
+    }
+
+    /// Returns the duration of the loads behind the README's figures and the first comparison.
+    pub(crate) fn headline(&self) -> Duration {
+        self.measured() * HEADLINE_FACTOR
     }
 
     pub(crate) fn measured_ms(&self) -> u64 {

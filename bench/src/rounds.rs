@@ -10,8 +10,8 @@ use crate::bench::{Bench, LoadSpec, log_progress};
 use crate::error::BenchError;
 use crate::limits;
 use crate::peers::{self, Peer};
-use crate::plan::System;
-use crate::report::data::{LimitKind, Sample, Subject};
+use crate::plan::{Plan, System};
+use crate::report::data::{LimitKind, Sample, Subject, WORKERS, Work};
 
 /// The machine's limits need less measurement time than a load.
 const LIMIT_TIME_MAX: Duration = Duration::from_millis(300);
@@ -53,15 +53,30 @@ fn limits(bench: &mut Bench<'_>, round: u32) -> Result<(), BenchError> {
 
 async fn measure(bench: &mut Bench<'_>, peer: &mut dyn Peer, round: u32) -> Result<(), BenchError> {
     let servers = peers::start(peer).await?;
-    let mut offers = peer.offers(peers::leader(peer).await?);
-    // Only the capacity table has a row with several leases per request.
-    offers.retain(|offer| offer.leases == 1 || offer.subject == Subject::Production);
-    for offer in &offers {
+    for offer in &peer.offers(peers::leader(peer).await?) {
         let concurrencies = bench.plan.conc.iter();
         for workers in concurrencies.filter(|workers| offer.workers.contains(workers)) {
             let spec = LoadSpec::new(offer, *workers, &servers);
-            bench.load(spec, round).await?;
+            if let Some(time) = duration(bench.plan, spec.work) {
+                bench.load(spec, time, round).await?;
+            }
         }
     }
     peers::stop(peer, servers).await
+}
+
+/// Returns how long to measure `work`, or `None` if no table shows it.
+fn duration(plan: &Plan, work: Work) -> Option<Duration> {
+    if work.leases > 1 {
+        // Multi-leases appear only in the capacity table, which uses the production configuration.
+        let is_shown = work.workers == WORKERS && work.subject != Subject::Highwater;
+        return is_shown.then(|| plan.measured());
+    }
+    if Subject::HEADLINE_PAIRS
+        .as_flattened()
+        .contains(&work.subject)
+    {
+        return Some(plan.headline());
+    }
+    Some(plan.measured())
 }

@@ -18,10 +18,8 @@ use crate::peers::{self, Highwater, Offer, Setup};
 use crate::process::Server;
 use crate::report::data::{Sample, Subject, WORKERS, Work};
 
-/// The length of these loads as a multiple of a normal load. They must resolve a difference of 10%.
-const LONGER: u32 = 3;
-/// The length multiple for loads that run during snapshots. It covers a whole snapshot of a million
-/// sequences, including its fsync and the cleanup after it.
+/// The duration of the load during snapshots, as a multiple of `--secs`. It covers a whole snapshot
+/// of a million sequences, including its fsync and the cleanup after it.
 const LONGER_SAVING: u32 = 14;
 /// The pause between startup and load. A node scans all high-water marks after it starts.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -31,38 +29,31 @@ const SNAPSHOT_OPTIONS: &[&str] = &["--snapshot-entries", "100"];
 const IMPORT_BATCH: u32 = 128;
 const IMPORTERS: u32 = 16;
 
-/// Measures a table of the configured size, which alternates time slices with a single-sequence
-/// table. The last round runs during snapshots.
+/// Measures a table of the configured size, and then once more during snapshots. A table with 1
+/// sequence is only restarted, because the `load` part measures its throughput.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let plan = bench.plan;
     let one = Table::create(bench, 1, "the only sequence").await?;
     let mut many = Table::create(bench, plan.sequences, "many sequences").await?;
-    // Time slices make a ratio precise, so a few rounds are enough.
-    let rounds = plan.rounds.div_ceil(3);
-    for round in 1..=rounds {
-        let base = one.start(bench).await?;
+    for round in 1..=plan.rounds {
+        one.start(bench).await?.stop().await?;
         let table = many.start(bench).await?;
         bench
-            .loads_in_turns([base.load_spec(), table.load_spec()], LONGER, round)
+            .load(table.load_spec(), plan.headline(), round)
             .await?;
-        base.stop().await?;
         table.stop().await?;
     }
 
     many.cluster.options = SNAPSHOT_OPTIONS;
-    let base = one.start(bench).await?;
     let table = many.start(bench).await?;
     let before = many.cluster.snapshots();
-    let loads = [base.load_spec(), table.load_spec()];
-    bench
-        .loads_in_turns(loads, LONGER_SAVING, rounds + 1)
-        .await?;
+    let time = plan.measured() * LONGER_SAVING;
+    bench.load(table.load_spec(), time, 1).await?;
     if zip(before, many.cluster.snapshots())
         .any(|(before, now)| before == now && !now.iter().any(|file| is_unfinished(file)))
     {
         return Err(BenchError::NoSnapshot);
     }
-    base.stop().await?;
     peers::stop(table.cluster, table.servers).await
 }
 

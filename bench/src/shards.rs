@@ -17,19 +17,11 @@ use crate::peers::{self, Setup};
 use crate::process;
 use crate::report::data::Sample;
 use crate::report::figures::Spread;
-use crate::report::shards::{BULK_ROWS, CONNECTIONS, Inserts, QUIET_RATE, Workload};
+use crate::report::shards::{BULK_ROWS, CONNECTIONS, Inserts, LOAD_FACTOR, QUIET_RATE, Workload};
 
 const SUPERUSER: &str = "bench";
 /// The role that inserts. A superuser would skip the privilege checks.
 const WRITER: &str = "app";
-/// The timed inserts of one pgbench client in a round, for both tables together.
-const INSERTS_PER_CLIENT: u32 = 24;
-/// The connections in a round of [`Workload::ConnectionPerRequest`].
-const REQUESTS: u32 = 80;
-/// The number of rounds, as a multiple of `--rounds`.
-const ROUNDS_FACTOR: u32 = 2;
-/// The duration of a measurement of single rows, as a multiple of `--secs`.
-const LOAD_FACTOR: u32 = 2;
 /// The time in which the connections fill their caches. It is not measured.
 const WARM_UP: Duration = Duration::from_secs(1);
 
@@ -60,11 +52,12 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let shard = Shard {
         address: database.address(),
         seconds: (bench.plan.measured() * LOAD_FACTOR).as_secs().max(1),
+        headline_seconds: bench.plan.headline().as_secs().max(1),
     };
     shard.create_tables()?;
     cluster.convert(&shard.url(SUPERUSER), Table::Highwater.name())?;
 
-    for round in 1..=bench.plan.rounds * ROUNDS_FACTOR {
+    for round in 1..=bench.plan.rounds {
         for workload in Workload::ALL {
             let sample = shard.measure(workload, round)?;
             log_progress(&format!("{sample:?}"));
@@ -80,6 +73,8 @@ struct Shard {
     address: SocketAddr,
     /// The duration of a measurement of single rows.
     seconds: u64,
+    /// The duration of each other workload.
+    headline_seconds: u64,
 }
 
 impl Shard {
@@ -128,16 +123,15 @@ impl Shard {
         let single = "VALUES ('sunset')";
         let pool = format!("--client={CONNECTIONS}");
         let quiet = format!("--rate={QUIET_RATE}");
-        let inserts = format!("--transactions={INSERTS_PER_CLIENT}");
+        let headline = format!("--time={}", self.headline_seconds);
         match workload {
-            Workload::QuietPool => self.pgbench(&Table::ALL, single, &[&pool, &quiet, &inserts]),
+            Workload::QuietPool => self.pgbench(&Table::ALL, single, &[&pool, &quiet, &headline]),
             Workload::ConnectionPerRequest => {
-                let requests = format!("--transactions={REQUESTS}");
-                self.pgbench(&Table::ALL, single, &["--connect", &quiet, &requests])
+                self.pgbench(&Table::ALL, single, &["--connect", &quiet, &headline])
             }
             Workload::Bulk => {
                 let rows = format!("SELECT 'sunset' FROM generate_series(1, {BULK_ROWS})");
-                self.pgbench(&Table::ALL, &rows, &[&inserts])
+                self.pgbench(&Table::ALL, &rows, &[&headline])
             }
             Workload::SingleRows => {
                 let time = format!("--time={}", WARM_UP.as_secs() + self.seconds);

@@ -14,7 +14,9 @@ use crate::error::BenchError;
 use crate::measurement::rounded;
 use crate::peers::{self, Durability, Highwater, Peer as _, Redis, SEQUENCE, Setup};
 use crate::process::{self, User};
-use crate::report::data::{AGENT_BATCH, Caller, IdRate, IdSource, STRICT_CALLERS, Sample, Subject};
+use crate::report::data::{
+    AGENT_BATCH, CALLER_FACTOR, Caller, IdRate, IdSource, STRICT_CALLERS, Sample, Subject,
+};
 
 /// The measurements of a round. Each is close to the one that it is compared with.
 const MEASUREMENTS: [(Caller, IdSource); 18] = [
@@ -71,7 +73,7 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let nodes = peers::start(&mut cluster).await?;
     let redis_server = peers::start(&mut redis).await?;
     let mut measurements = MEASUREMENTS.to_vec();
-    for round in 1..=bench.plan.rounds.div_ceil(2) {
+    for round in 1..=bench.plan.rounds {
         for (caller, source) in std::mem::take(&mut measurements) {
             let measured = measure(bench, caller, source, &cluster, &redis).await;
             let Some(ids_per_second) = bench.record_failure(measured) else {
@@ -110,8 +112,10 @@ async fn measure(
         }
         _ => (Subject::Highwater, WARM_TIME),
     };
-    // Even a Python caller should need several refills while it is measured.
-    let measured = bench.plan.measured() * 2;
+    let measured = match (caller, source) {
+        (Caller::Rust | Caller::Python, IdSource::Buffer) => bench.plan.headline(),
+        _ => bench.plan.measured() * CALLER_FACTOR,
+    };
     let timing = Timing { warm, measured };
     let urls = cluster.urls_from(peers::leader(cluster).await?);
     let mut command = match caller {

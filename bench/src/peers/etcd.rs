@@ -15,16 +15,26 @@ use crate::report::data::Subject;
 
 const NODES: usize = 3;
 
-pub(super) struct Etcd {
+/// The heartbeat interval and the election timeout of the members.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Timeouts {
+    Default,
+    /// Highwater's default heartbeat, and its time from the last heartbeat to an election.
+    Highwater,
+}
+
+pub(crate) struct Etcd {
+    timeouts: Timeouts,
     directory: PathBuf,
     /// The client address and the peer address of each member.
     members: Vec<(SocketAddr, SocketAddr)>,
 }
 
 impl Etcd {
-    pub(super) fn new(directory: PathBuf) -> Result<Self, BenchError> {
+    pub(super) fn new(directory: PathBuf, timeouts: Timeouts) -> Result<Self, BenchError> {
         let members = (0..NODES).map(|_| Ok((process::free_address()?, process::free_address()?)));
         Ok(Self {
+            timeouts,
             directory,
             members: members.collect::<Result<_, BenchError>>()?,
         })
@@ -88,6 +98,9 @@ impl Peer for Etcd {
             ]);
             command.args(["--log-level", "warn"]);
         }
+        if let Timeouts::Highwater = self.timeouts {
+            command.args(["--heartbeat-interval=40", "--election-timeout=240"]);
+        }
         Server::start(&name(node), &self.directory, command)
     }
 
@@ -124,7 +137,10 @@ impl Peer for Etcd {
 
     fn main_offer(&self, leader: usize) -> Offer {
         let source = EtcdSource::new(self.addresses_from(leader));
-        Offer::new(Subject::EtcdPut, "etcd revision", source)
+        match self.timeouts {
+            Timeouts::Default => Offer::new(Subject::EtcdPut, "etcd revision", source),
+            Timeouts::Highwater => Offer::new(Subject::EtcdTuned, "tuned etcd revision", source),
+        }
     }
 
     fn source_without(&self, node: usize) -> Option<Arc<dyn Source>> {

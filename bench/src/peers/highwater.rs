@@ -34,11 +34,9 @@ pub(crate) enum Setup {
     Http,
     /// The default configuration of the previous release.
     Previous,
-    /// The configuration that `cluster prepare` writes: TLS, tokens and the peer secret.
-    Secured,
-    /// The secured configuration with the grant log.
+    /// The configuration that `cluster prepare` writes, with the grant log.
     Production,
-    /// The secured configuration with the PostgreSQL listener.
+    /// The configuration that `cluster prepare` writes, with the PostgreSQL listener.
     Shards,
     /// With the listeners of all protocols.
     Protocols,
@@ -123,7 +121,7 @@ impl Highwater {
             worker: None,
             options: &[],
         };
-        if let Setup::Secured | Setup::Production | Setup::Shards = setup {
+        if let Setup::Production | Setup::Shards = setup {
             let data = Vec::from_iter((0..NODES).map(|node| cluster.data(node)));
             let admin = production::prepare(&cluster.program, &cluster.directory, &data)?;
             cluster.admin = Some(admin);
@@ -241,11 +239,10 @@ impl Highwater {
         // Clusters that are measured in the same part need different counters.
         let (subject, counter) = match (self.setup, sequence) {
             (Setup::Previous, _) => (Subject::Previous, "previous"),
-            (Setup::Secured, _) => (Subject::Secured, "secured"),
             (Setup::Production, SEQUENCE) => (Subject::Production, "production"),
             (Setup::Production, _) => (Subject::ProductionCached, "production, cached"),
-            (_, SEQUENCE) => (Subject::Highwater, sequence),
-            _ => (Subject::HighwaterCached, sequence),
+            (_, SEQUENCE) => (Subject::Highwater, "plain"),
+            _ => (Subject::HighwaterCached, "plain, cached"),
         };
         let source = self.http_source(addresses, RequestKind::One(sequence));
         Offer::new(subject, counter, source)
@@ -288,8 +285,9 @@ impl Highwater {
         use Subject::{RedisListener, RedisListenerCached};
 
         let node = self.node(leader);
-        let nextval = |subject, sequence| {
-            Offer::new(
+        let nextval = |subject, sequence| Offer {
+            workers: WORKERS..=WORKERS,
+            ..Offer::new(
                 subject,
                 sequence,
                 PostgresSource::nextval(node.postgres, sequence),
@@ -406,7 +404,7 @@ impl Peer for Highwater {
     fn offers(&self, leader: usize) -> Vec<Offer> {
         match self.setup {
             Setup::Http | Setup::Production => self.spread_offers(leader),
-            Setup::Previous | Setup::Secured | Setup::Shards => vec![self.main_offer(leader)],
+            Setup::Previous | Setup::Shards => vec![self.main_offer(leader)],
             Setup::Protocols => self.protocol_offers(leader),
             Setup::Delayed(round_trip) => {
                 let mut offers = self.single_node_offers(leader);

@@ -29,6 +29,7 @@ use crate::process::{self, POLL_INTERVAL, Server, WAIT_TIMEOUT};
 use crate::report::data::Subject;
 use crate::usage::Meter;
 
+pub(crate) use etcd::Timeouts;
 pub(crate) use highwater::{CACHED_SEQUENCE, Highwater, SEQUENCE, Setup, request_once};
 pub(crate) use redis::{Durability, Redis};
 
@@ -169,7 +170,9 @@ pub(crate) fn create(bench: &mut Bench<'_>, system: System) -> Result<Box<dyn Pe
             let directory = prepare(bench, "tsoracle", tsoracle)?;
             Box::new(tsoracle::Tsoracle::new(tsoracle.clone(), directory)?)
         }
-        System::Etcd => Box::new(etcd::Etcd::new(prepare(bench, "etcd", "etcd")?)?),
+        System::Etcd => Box::new(etcd(bench, Timeouts::Default)?),
+        System::Listeners => Box::new(highwater(bench, Setup::Protocols)?),
+        System::ReplicatedRedis => Box::new(redis(bench, Durability::Replicated)?),
         System::Redis => Box::new(redis(bench, Durability::Fsync)?),
         System::Postgres => Box::new(postgres(bench)?),
         System::Mariadb => {
@@ -188,6 +191,11 @@ pub(crate) fn highwater(bench: &mut Bench<'_>, setup: Setup) -> Result<Highwater
     };
     let directory = prepare(bench, "Highwater", binary)?;
     Highwater::new(binary.clone(), setup, directory)
+}
+
+/// Creates an etcd cluster with a new data directory, and records its version.
+pub(crate) fn etcd(bench: &mut Bench<'_>, timeouts: Timeouts) -> Result<etcd::Etcd, BenchError> {
+    etcd::Etcd::new(prepare(bench, "etcd", "etcd")?, timeouts)
 }
 
 /// Creates a PostgreSQL server with a new data directory, and records its version.

@@ -1,10 +1,15 @@
 //! Generates the table of failovers.
 
 use super::data::{Failover, Failure, Results, Subject};
-use super::figures::{Spread, count, number};
+use super::figures::{Spread, count, number, ratio};
 use super::markdown::{captioned, row};
 
-const SYSTEMS: [Subject; 3] = [Subject::Highwater, Subject::EtcdPut, Subject::Tsoracle];
+const SYSTEMS: [Subject; 4] = [
+    Subject::Highwater,
+    Subject::EtcdTuned,
+    Subject::EtcdPut,
+    Subject::Tsoracle,
+];
 
 fn trials(results: &Results, failure: Failure, system: Subject) -> impl Iterator<Item = &Failover> {
     let all = results.failovers();
@@ -26,12 +31,12 @@ pub(super) fn failovers(results: &Results) -> String {
         "System",
         "Trials",
         "Outage, ms",
-        "Relative to etcd",
+        "Relative to Highwater",
         "Errors",
         "Stalled requests",
     ])];
     for failure in Failure::ALL {
-        let etcd = outage(results, failure, Subject::EtcdPut);
+        let own = outage(results, failure, Subject::Highwater);
         for system in SYSTEMS {
             let Some(outage) = outage(results, failure, system) else {
                 continue;
@@ -42,16 +47,22 @@ pub(super) fn failovers(results: &Results) -> String {
                 system.title().to_owned(),
                 trials().count().to_string(),
                 outage.written(number),
-                etcd.map_or_else(String::new, |etcd| number(outage.median / etcd.median)),
+                ratio(Some(outage), own).unwrap_or_default(),
                 count(trials().map(|trial| trial.faults).sum()),
                 count(trials().map(|trial| trial.stalled).sum()),
             ]);
         }
     }
-    let caption = "The leader receives a signal while workers send requests to the other nodes. The outage is the\n\
+    let mut caption = "The leader receives a signal while workers send requests to the other nodes. The outage is the\n\
         time from the signal to the next grant. For a shutdown, it is the longest pause between grants.\n\
         Errors and stalled requests are totals of all trials.\n\n\
-        A silent loss compares different timeouts, because each system uses its default. Highwater waits\n\
-        [240 ms](configuration.md#election-timing) before an election, and etcd about 1,000 ms.";
-    captioned(caption, &rows)
+        The default timeouts differ. After a silent loss, Highwater waits [240 ms](configuration.md#election-timing) before an\n\
+        election, and etcd a random 1,000 to 2,000 ms.".to_owned();
+    if outage(results, Failure::Silence, Subject::EtcdTuned).is_some() {
+        caption.push_str(
+            "\nWith Highwater's timeouts, etcd runs with `--heartbeat-interval=40 --election-timeout=240`. It still\n\
+            waits a random 1 to 2 timeouts, whereas Highwater's followers start in a fixed order, a few ms apart.",
+        );
+    }
+    captioned(&caption, &rows)
 }

@@ -1,7 +1,7 @@
 //! Generates the tables that compare the client libraries and the agent with Redis.
 
-use super::data::{AGENT_BATCH, Caller, IdSource, Results, STRICT_CALLERS};
-use super::figures::{Spread, count};
+use super::data::{AGENT_BATCH, CALLER_FACTOR, Caller, IdSource, Results, STRICT_CALLERS};
+use super::figures::{Spread, count, ratio};
 use super::markdown::{captioned, cell, row};
 
 pub(super) fn clients(results: &Results) -> String {
@@ -12,17 +12,7 @@ pub(super) fn clients(results: &Results) -> String {
 
 /// Summarizes the ids per second of one measurement over all rounds.
 pub(super) fn rate(results: &Results, caller: Caller, source: IdSource) -> Option<Spread> {
-    Spread::of(results.id_rates(caller, source).map(|(_, rate)| rate))
-}
-
-/// Summarizes the ratio between two sources of one caller, taken per round.
-fn ratio(results: &Results, caller: Caller, source: IdSource, other: IdSource) -> Option<Spread> {
-    let pair = |(round, rate)| {
-        let mut others = results.id_rates(caller, other);
-        let (_, other) = others.find(|(other_round, _)| *other_round == round)?;
-        Some(rate / other)
-    };
-    Spread::of(results.id_rates(caller, source).filter_map(pair))
+    Spread::of(results.id_rates(caller, source))
 }
 
 fn libraries(results: &Results) -> String {
@@ -42,19 +32,30 @@ fn libraries(results: &Results) -> String {
         (Caller::Java, "The benchmark's own"),
     ] {
         if let rates @ Some(_) = rate(results, caller, IdSource::Buffer) {
+            let from_redis = rate(results, caller, IdSource::Redis);
             rows.push(vec![
                 caller.title().to_owned(),
                 cell(rates),
                 redis.to_owned(),
-                cell(rate(results, caller, IdSource::Redis)),
-                cell(ratio(results, caller, IdSource::Buffer, IdSource::Redis)),
+                cell(from_redis),
+                ratio(rates, from_redis).unwrap_or_default(),
             ]);
         }
     }
-    let caption = "One caller takes one id at a time from a [client library](../guide/clients.md), including the time for\n\
+    let seconds = results.about.seconds(CALLER_FACTOR);
+    let longer = results
+        .about
+        .headline_secs
+        .map_or_else(String::new, |seconds| {
+            format!(", or {seconds} s for the Rust and Python buffers")
+        });
+    let caption = format!(
+        "One caller takes one id at a time from a [client library](../guide/clients.md), including the time for\n\
         refills. It is compared with a caller in the same language that sends one `INCR` per id to a Redis\n\
-        server on loopback, which neither fsyncs each increment nor replicates it.";
-    captioned(caption, &rows)
+        server on loopback, which neither fsyncs each increment nor replicates it.\n\
+        A measurement lasts {seconds} s{longer}."
+    );
+    captioned(&caption, &rows)
 }
 
 fn max_age(results: &Results) -> String {
@@ -62,7 +63,8 @@ fn max_age(results: &Results) -> String {
         "`max_age`",
         "Callers",
         "Ids/s",
-        "Ratio to one lease per id",
+        "Ids/s with one `lease` call per id",
+        "Ratio",
     ])];
     for (age, callers, source, other) in [
         ("1 s", 1, IdSource::MaxAge, IdSource::Leases),
@@ -74,17 +76,17 @@ fn max_age(results: &Results) -> String {
         ),
     ] {
         if let rates @ Some(_) = rate(results, Caller::Rust, source) {
-            let ratio = cell(ratio(results, Caller::Rust, source, other));
+            let leases = rate(results, Caller::Rust, other);
             rows.push(vec![
                 age.to_owned(),
                 callers.to_string(),
                 cell(rates),
-                ratio,
+                cell(leases),
+                ratio(rates, leases).unwrap_or_default(),
             ]);
         }
     }
-    let caption = "Rust callers on one thread share a handle that [limits the age of its ids](../guide/clients.md#limit-the-age-of-ids).\n\
-        They are compared with the same number of callers that lease each id.";
+    let caption = "Rust callers on one thread share a handle that [limits the age of its ids](../guide/clients.md#limit-the-age-of-ids).";
     captioned(caption, &rows)
 }
 
@@ -92,19 +94,22 @@ fn agent(results: &Results) -> String {
     let mut rows = vec![row([
         "Ids per request to the agent",
         "Ids/s",
-        "Ratio to one `INCR` per id",
+        "Ids/s from redis-py",
+        "Ratio",
     ])];
+    let from_redis = rate(results, Caller::Python, IdSource::Redis);
     for (source, ids) in [(IdSource::Agent, 1), (IdSource::AgentBatch, AGENT_BATCH)] {
         if let rates @ Some(_) = rate(results, Caller::Python, source) {
             rows.push(vec![
                 count(ids),
                 cell(rates),
-                cell(ratio(results, Caller::Python, source, IdSource::Redis)),
+                cell(from_redis),
+                ratio(rates, from_redis).unwrap_or_default(),
             ]);
         }
     }
     let caption = "The agent's buffer is in another process, so each request costs a local round trip, as `INCR` does.\n\
         Only a batch avoids that cost, and Redis can also return a batch, with `INCRBY`. The caller is\n\
-        Python's `http.client` on one persistent connection, and the ratio is relative to redis-py.";
+        Python's `http.client` on one persistent connection.";
     captioned(caption, &rows)
 }

@@ -1,6 +1,7 @@
 //! The format of the benchmark data file: the environment and the samples of each part.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -31,8 +32,8 @@ pub(crate) struct Run {
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Part {
     Load,
-    Configurations,
-    Protocols,
+    Sequences,
+    Releases,
     RoundTrip,
     Failover,
     Memory,
@@ -40,14 +41,14 @@ pub(crate) enum Part {
     Fairness,
     Clients,
     Shards,
-    Sequences,
 }
 
 impl Part {
-    pub(crate) const ALL: [Self; 11] = [
+    /// The parts in the order of a run. `sequences` follows `load`, with which it is compared.
+    pub(crate) const ALL: [Self; 10] = [
         Self::Load,
-        Self::Configurations,
-        Self::Protocols,
+        Self::Sequences,
+        Self::Releases,
         Self::RoundTrip,
         Self::Failover,
         Self::Memory,
@@ -55,15 +56,13 @@ impl Part {
         Self::Fairness,
         Self::Clients,
         Self::Shards,
-        Self::Sequences,
     ];
 
     /// Returns the name that `--parts` accepts.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Load => "load",
-            Self::Configurations => "configurations",
-            Self::Protocols => "protocols",
+            Self::Releases => "releases",
             Self::RoundTrip => "round-trip",
             Self::Failover => "failover",
             Self::Memory => "memory",
@@ -109,9 +108,16 @@ pub(crate) struct About {
     pub(crate) rounds: u32,
     pub(crate) warm_ms: u64,
     pub(crate) measured_ms: u64,
+    /// The duration of the headline loads, if they are longer than the others.
+    pub(crate) headline_secs: Option<f64>,
 }
 
 impl About {
+    /// Returns the seconds that `factor` ordinary loads last.
+    pub(crate) fn seconds(&self, factor: u32) -> f64 {
+        (Duration::from_millis(self.measured_ms) * factor).as_secs_f64()
+    }
+
     pub(crate) fn profile(&self) -> &str {
         self.build.as_deref().unwrap_or("dist")
     }
@@ -124,9 +130,7 @@ pub(crate) enum Subject {
     /// Three nodes, over HTTP.
     Highwater,
     HighwaterCached,
-    /// With TLS, a token and the peer secret.
-    Secured,
-    /// Secured, and with the grant log.
+    /// With TLS, a token, the peer secret and the grant log.
     Production,
     ProductionCached,
     /// The previous release.
@@ -138,6 +142,8 @@ pub(crate) enum Subject {
     PostgresListenerCached,
     Tsoracle,
     EtcdPut,
+    /// etcd with Highwater's heartbeat and time until an election.
+    EtcdTuned,
     Redis,
     /// Redis with 2 replicas. `WAITAOF` is in the increment's pipeline, or follows its reply.
     RedisWaitPipelined,
@@ -152,7 +158,7 @@ pub(crate) enum Subject {
 }
 
 impl Subject {
-    /// The subjects of the `load` part, in table order. See `Results::published_subjects`.
+    /// The subjects of the throughput table, in order. See `Results::published_subjects`.
     pub(crate) const ALL: [Self; 12] = [
         Self::Highwater,
         Self::HighwaterCached,
@@ -167,6 +173,12 @@ impl Subject {
         Self::MariadbSegment,
         Self::Handler,
     ];
+    /// The pairs of the page's first comparison.
+    pub(crate) const HEADLINE_PAIRS: [[Self; 2]; 3] = [
+        [Self::Highwater, Self::EtcdPut],
+        [Self::Highwater, Self::Tsoracle],
+        [Self::Production, Self::Highwater],
+    ];
     pub(crate) const REPLICATED_REDIS: [Self; 2] =
         [Self::RedisWaitPipelined, Self::RedisWaitSeparate];
 
@@ -175,7 +187,6 @@ impl Subject {
         match self {
             Self::Highwater => "Highwater",
             Self::HighwaterCached => "Highwater, cached sequence",
-            Self::Secured => "Highwater, production without the grant log",
             Self::Production => "Highwater, production",
             Self::ProductionCached => "Highwater, production, cached sequence",
             Self::Previous => "Highwater, previous release",
@@ -185,6 +196,7 @@ impl Subject {
             Self::PostgresListenerCached => "Highwater, nextval, cached sequence",
             Self::Tsoracle => "tsoracle, GetSeq",
             Self::EtcdPut => "etcd, revision of a put",
+            Self::EtcdTuned => "etcd, Highwater's timeouts",
             Self::Redis => "Redis, INCRBY, appendfsync always",
             Self::RedisWaitPipelined => "Replicated Redis, pipelined WAITAOF",
             Self::RedisWaitSeparate => "Replicated Redis, separate WAITAOF",
@@ -376,6 +388,9 @@ impl Caller {
     }
 }
 
+/// The duration of a caller's measurement, as a multiple of `--secs`. Even a slow caller should
+/// need several refills.
+pub(crate) const CALLER_FACTOR: u32 = 2;
 /// The number of concurrent callers that need ids in strict order.
 pub(crate) const STRICT_CALLERS: u32 = 64;
 

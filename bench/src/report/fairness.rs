@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::data::{Results, Sample, WORKERS};
-use super::figures::{Spread, count, number};
+use super::figures::{Spread, count, number, ratio};
 use super::markdown::{captioned, cell, row};
+
+/// The duration of a measurement, as a multiple of `--secs`.
+pub(crate) const LOAD_FACTOR: u32 = 2;
 
 /// The latency of the light client during one background load.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -101,10 +104,8 @@ pub(super) fn fairness(results: &Results) -> String {
         "Light errors",
         "Background errors",
     ])];
-    let ratio = |sample: &Fairness| {
-        let mut ordinary = samples(results, Background::Ordinary);
-        Some(sample.p99_us / ordinary.find(|other| other.round == sample.round)?.p99_us)
-    };
+    let p99_ms = |sample: &Fairness| sample.p99_us / 1000.0;
+    let ordinary = Spread::of(samples(results, Background::Ordinary).map(p99_ms));
     for background in Background::ALL {
         let all = || samples(results, background);
         let spread = |figure: fn(&Fairness) -> f64| Spread::of(all().map(figure));
@@ -120,8 +121,8 @@ pub(super) fn fairness(results: &Results) -> String {
                 background.workers().to_string(),
                 count(background.ids().into()),
                 rate,
-                cell(spread(|sample| sample.p99_us / 1000.0)),
-                cell(Spread::of(all().filter_map(ratio))),
+                cell(spread(p99_ms)),
+                ratio(spread(p99_ms), ordinary).unwrap_or_default(),
                 cell(spread(|sample| sample.max_us / 1000.0)),
                 cell(spread(|sample| sample.metrics_us / 1000.0)),
                 total(|sample| sample.elections),
@@ -130,7 +131,10 @@ pub(super) fn fairness(results: &Results) -> String {
             ]);
         }
     }
-    let caption = "One light HTTP client leases single ids while a background load runs at the same node. Elections\n\
-        and errors are totals of all rounds.";
-    captioned(caption, &rows)
+    let seconds = results.about.seconds(LOAD_FACTOR);
+    let caption = format!(
+        "One light HTTP client leases single ids for {seconds} s while a background load runs at the same node. Elections\n\
+        and errors are totals of all rounds."
+    );
+    captioned(&caption, &rows)
 }

@@ -42,7 +42,7 @@ impl Spread {
 }
 
 impl Results {
-    /// Returns the subjects of the `load` part in table order. Flickr's ticket table appears once,
+    /// Returns the subjects of the throughput table in order. Flickr's ticket table appears once,
     /// with the storage engine that served `WORKERS` workers faster.
     pub(crate) fn published_subjects(&self) -> [Subject; Subject::ALL.len()] {
         let median_rate = |subject| {
@@ -75,15 +75,11 @@ impl Results {
         })
     }
 
-    /// Returns the round and the ids per second of each sample of this caller and source.
-    pub(crate) fn id_rates(
-        &self,
-        caller: Caller,
-        source: IdSource,
-    ) -> impl Iterator<Item = (u32, f64)> {
+    /// Returns the ids per second of each sample of this caller and source.
+    pub(crate) fn id_rates(&self, caller: Caller, source: IdSource) -> impl Iterator<Item = f64> {
         self.samples.iter().filter_map(move |sample| match sample {
             Sample::IdRate(rate) if rate.caller == caller && rate.source == source => {
-                Some((rate.round, rate.ids_per_second))
+                Some(rate.ids_per_second)
             }
             _ => None,
         })
@@ -107,21 +103,6 @@ impl Results {
     pub(crate) fn spread(&self, work: Work, figure: impl Fn(&Load) -> f64) -> Option<Spread> {
         Spread::of(self.loads(work).map(figure))
     }
-
-    /// Summarizes the ratio of a figure between two loads. The ratio is taken per round, because a
-    /// slow round affects both loads.
-    pub(crate) fn ratio(
-        &self,
-        work: Work,
-        other: Work,
-        figure: impl Fn(&Load) -> f64,
-    ) -> Option<Spread> {
-        let pair = |load: &Load| {
-            let other = self.loads(other).find(|other| other.round == load.round)?;
-            Some(figure(load) / figure(other))
-        };
-        Spread::of(self.loads(work).filter_map(pair))
-    }
 }
 
 pub(crate) fn rate(load: &Load) -> f64 {
@@ -136,16 +117,32 @@ pub(crate) fn p99_ms(load: &Load) -> f64 {
     load.p99_us / 1000.0
 }
 
-/// Formats a number for display: `12,345`, `123`, `12.3`, `1.23`, `0.012`.
+/// Rounds a measured figure to 2 significant digits. Rounds of one load typically differ in the
+/// second digit, so a third would be noise.
+pub(super) fn significant(value: f64) -> f64 {
+    // Round a tie up, as a reader would. Formatting alone rounds 1.25 to 1.2.
+    let nudged = value * (1.0 + 1e-12);
+    format!("{nudged:.1e}").parse().unwrap_or(value)
+}
+
+/// Formats the quotient of two figures as they are printed, so that a reader gets the same result.
+pub(super) fn quotient(dividend: f64, divisor: f64) -> String {
+    number(significant(dividend) / significant(divisor))
+}
+
+/// Formats the [`quotient`] of two medians, or returns `None` unless both were measured.
+pub(super) fn ratio(dividend: Option<Spread>, divisor: Option<Spread>) -> Option<String> {
+    Some(quotient(dividend?.median, divisor?.median))
+}
+
+/// Formats a measured figure with its [`significant`] digits: `12,000`, `12`, `1.0`, `0.012`.
 pub(crate) fn number(value: f64) -> String {
-    let digits = match value.abs() {
-        large if large >= 100.0 => 0,
-        large if large >= 10.0 => 1,
-        middle if middle >= 0.1 => 2,
-        0.0 => 0,
-        _ => 3,
-    };
-    let text = format!("{value:.digits$}");
+    let value = significant(value);
+    let mut text = value.to_string();
+    // A second digit of 0 is significant too.
+    if text.trim_start_matches(['-', '0', '.']).len() == 1 {
+        text.push_str(if text.contains('.') { "0" } else { ".0" });
+    }
     let (whole, rest) = text.split_once('.').unwrap_or((&text, ""));
     let point = if rest.is_empty() { "" } else { "." };
     format!("{}{point}{rest}", grouped(whole))
@@ -216,34 +213,31 @@ mod tests {
     fn spread_formats_median_min_and_max() {
         let spread = Spread::of([3.0, 1.0, 2.0, 5.0, 4.0]).unwrap();
 
-        assert_eq!(spread.written(number), "3.00 (1.00..5.00)");
+        assert_eq!(spread.written(number), "3.0 (1.0..5.0)");
         assert_eq!(Spread::of([]), None);
-        assert_eq!(Spread::of([2.0, 2.0]).unwrap().written(number), "2.00");
+        assert_eq!(Spread::of([2.0, 2.0]).unwrap().written(number), "2.0");
     }
 
     #[test]
     fn median_of_even_count_is_between_the_middle_values() {
         let spread = Spread::of([9.0, 1.0, 4.0, 2.0]).unwrap();
 
-        assert_eq!(spread.written(number), "3.00 (1.00..9.00)");
+        assert_eq!(spread.written(number), "3.0 (1.0..9.0)");
     }
 
     #[test]
-    fn number_keeps_significant_digits() {
-        let written = [1_234_567.8, 999.6, 99.94, 12.34, 1.234, 0.1234, 0.0123, 0.0].map(number);
-
-        assert_eq!(
-            written,
-            [
-                "1,234,568",
-                "1,000",
-                "99.9",
-                "12.3",
-                "1.23",
-                "0.12",
-                "0.012",
-                "0"
-            ]
-        );
+    fn number_has_two_significant_digits() {
+        for (value, written) in [
+            (1_234_567.8, "1,200,000"),
+            (999.6, "1,000"),
+            (9.96, "10"),
+            (1.25, "1.3"),
+            (0.999, "1.0"),
+            (0.101, "0.10"),
+            (0.0123, "0.012"),
+            (0.0, "0"),
+        ] {
+            assert_eq!(number(value), written);
+        }
     }
 }

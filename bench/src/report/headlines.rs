@@ -2,7 +2,7 @@
 
 use super::availability::outage;
 use super::data::{Caller, Failure, IdSource, Part, Run, Subject, WORKERS, Work};
-use super::figures::{number, rate};
+use super::figures::{number, rate, ratio};
 use super::markdown::{row, table};
 use super::{clients, shards};
 
@@ -32,7 +32,7 @@ fn throughput(run: &Run) -> Option<String> {
     let own = Work::plain(Subject::Highwater, WORKERS);
     let etcd = Work::plain(Subject::EtcdPut, WORKERS);
     let leases = number(results.spread(own, rate)?.median);
-    let ratio = number(results.ratio(own, etcd, rate)?.median);
+    let ratio = ratio(results.spread(own, rate), results.spread(etcd, rate))?;
     let mut versions = results.about.versions.iter();
     let etcd = versions.find(|version| version.starts_with("etcd "))?;
     Some(format!("{leases} leases per second, {ratio} × {etcd}"))

@@ -2,70 +2,42 @@
 
 use super::availability::outage;
 use super::data::{
-    Failure, LimitKind, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Sample, Subject,
-    WORKERS, Work,
+    Failure, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Sample, Subject, WORKERS, Work,
 };
-use super::figures::{Spread, number, p50_ms, rate};
+use super::figures::{Spread, number, p50_ms, rate, ratio};
 use super::markdown::{captioned, cell, row, table};
 
-/// Compares Highwater with other systems and with the machine's limits.
+/// Compares Highwater with the other replicated systems, and its two configurations.
 pub(super) fn comparison(results: &Results) -> String {
-    use Subject::{EtcdPut, Handler, Highwater, Tsoracle};
-
-    let mut ratios = Vec::new();
-    for (other, name) in [
-        (EtcdPut, "etcd put"),
-        (Tsoracle, "tsoracle"),
-        (Handler, "baseline"),
-    ] {
+    let mut rows = vec![row([
+        "System",
+        "Other system",
+        "c",
+        "Grants/s",
+        "Other's grants/s",
+        "Ratio",
+    ])];
+    for [subject, other] in Subject::HEADLINE_PAIRS {
         for workers in [1, WORKERS] {
-            let own = Work::plain(Highwater, workers);
-            let other = Work::plain(other, workers);
-            let name = format!("Throughput vs. {name}, c={workers}");
-            ratios.push((name, results.ratio(own, other, rate)));
+            let rates = |subject| results.spread(Work::plain(subject, workers), rate);
+            if let Some(ratio) = ratio(rates(subject), rates(other)) {
+                rows.push(vec![
+                    subject.title().to_owned(),
+                    other.title().to_owned(),
+                    workers.to_string(),
+                    cell(rates(subject)),
+                    cell(rates(other)),
+                    ratio,
+                ]);
+            }
         }
     }
-    let append = Spread::of(
-        results
-            .limits(LimitKind::SyncAppend)
-            .map(|limit| limit.p50_us),
-    );
-    let latency = append.and_then(|sync| {
-        results.spread(Work::plain(Highwater, 1), |load| load.p50_us / sync.median)
-    });
-    ratios.push(("p50 latency vs. one fdatasync, c=1".to_owned(), latency));
-    let mut rows = vec![row(["Comparison", "Ratio"])];
-    ratios.retain(|(_, ratio)| ratio.is_some());
-    rows.extend(
-        ratios
-            .iter()
-            .map(|(name, ratio)| row([name, &cell(*ratio)])),
-    );
-    table(&rows)
-}
-
-/// Compares the production configuration with the plain one. It gives only ratios, because the
-/// `load` part has the absolute figures.
-pub(super) fn production(results: &Results) -> String {
-    let plain = Work::plain(Subject::Highwater, WORKERS);
-    let mut rows = vec![row([
-        "System, c=64",
-        "Throughput",
-        "Server CPU per grant",
-        "Worker CPU per grant",
-    ])];
-    for subject in [Subject::Secured, Subject::Production] {
-        let work = Work { subject, ..plain };
-        rows.push(vec![
-            subject.title().to_owned(),
-            cell(results.ratio(work, plain, rate)),
-            cell(results.ratio(work, plain, |load| load.server_cpu_us)),
-            cell(results.ratio(work, plain, |load| load.client_cpu_us)),
-        ]);
-    }
-    let caption = "Each cell is relative to a plain cluster that alternates with this one every 100 ms.\n\
-        [Throughput](#throughput) and [Cost per grant](#cost-per-grant) have the absolute figures, from separate loads.";
-    captioned(caption, &rows)
+    let about = &results.about;
+    let seconds = about.headline_secs.unwrap_or(about.seconds(1));
+    captioned(
+        &format!("These loads last {seconds} s in each round."),
+        &rows,
+    )
 }
 
 /// Compares the previous release with this one.
@@ -78,17 +50,13 @@ pub(super) fn releases(results: &Results) -> String {
         "Outage after a crash, ms",
         "Idle memory, MiB",
     ])];
-    let previous = results.loads(Work::plain(Subject::Previous, WORKERS));
-    let rounds = Vec::from_iter(previous.map(|load| load.round));
     for sample in &results.samples {
         if let Sample::Idle { subject, mib } = *sample {
-            let work = Work { subject, ..current };
-            let loads = results.loads(work);
-            let paired = loads.filter(|load| rounds.contains(&load.round));
+            let rates = results.spread(Work { subject, ..current }, rate);
             rows.push(vec![
                 subject.title().to_owned(),
-                cell(Spread::of(paired.map(rate))),
-                cell(results.ratio(work, current, rate)),
+                cell(rates),
+                ratio(rates, results.spread(current, rate)).unwrap_or_default(),
                 cell(outage(results, Failure::Crash, subject)),
                 number(mib),
             ]);
@@ -97,11 +65,11 @@ pub(super) fn releases(results: &Results) -> String {
     table(&rows)
 }
 
-/// Summarizes the throughput of `work` relative to the faster way to use replicated Redis.
-fn to_replicated_redis(results: &Results, work: Work) -> Option<Spread> {
+/// Summarizes the throughput of `work` with the faster way to use replicated Redis.
+fn replicated_redis(results: &Results, work: Work) -> Option<Spread> {
     let ways = Subject::REPLICATED_REDIS.into_iter();
-    let ratios = ways.filter_map(|subject| results.ratio(work, Work { subject, ..work }, rate));
-    ratios.min_by(|one, other| one.median.total_cmp(&other.median))
+    let rates = ways.filter_map(|subject| results.spread(Work { subject, ..work }, rate));
+    rates.max_by(|one, other| one.median.total_cmp(&other.median))
 }
 
 /// Compares the Redis and PostgreSQL listeners with Redis and PostgreSQL.
@@ -109,6 +77,10 @@ pub(super) fn protocols(results: &Results) -> String {
     use Subject::{PostgresListener, PostgresListenerCached, PostgresNextval};
     use Subject::{Redis, RedisListener, RedisListenerCached};
 
+    let mut subjects = results.all_loads().map(|load| load.work.subject);
+    if !subjects.any(|subject| subject == RedisListener) {
+        return String::new();
+    }
     let [pipelined, separate] = Subject::REPLICATED_REDIS;
     let redis = &[
         Redis,
@@ -136,26 +108,23 @@ pub(super) fn protocols(results: &Results) -> String {
             leases,
             ..Work::plain(subject, workers)
         };
+        let single = results.spread(work(original), rate);
+        let replicated = replicated_redis(results, work(original)).filter(|_| original == Redis);
         for system in subjects.iter().copied().map(work) {
-            // The table of throughput already has this rate.
-            if system.subject == original && leases == 1 {
-                continue;
-            }
             if let rates @ Some(_) = results.spread(system, rate) {
                 rows.push(vec![
                     system.subject.title().to_owned(),
                     workers.to_string(),
                     leases.to_string(),
                     cell(rates),
-                    cell(results.ratio(system, work(original), rate)),
-                    cell(to_replicated_redis(results, system).filter(|_| original == Redis)),
+                    ratio(rates, single).unwrap_or_default(),
+                    ratio(rates, replicated).unwrap_or_default(),
                 ]);
             }
         }
     }
     let caption = "The same workers use Highwater's [listeners](../guide/protocols.md) and the original systems. One server\n\
-        stores a grant on 1 disk. Highwater and [replicated Redis](#replicated-redis) store it on 2 of 3.\n\
-        The ratios are from loads in the same round. [Throughput](#throughput) has the rates of one server without pipelines.";
+        stores a grant on 1 disk. Highwater and [replicated Redis](#replicated-redis) store it on 2 of 3.";
     captioned(caption, &rows)
 }
 
@@ -166,7 +135,6 @@ pub(super) fn round_trip(results: &Results) -> String {
         "Workers connect to",
         "p50 at c=1, ms",
         "p50 at c=16, ms",
-        "c=16 relative to c=1",
     ])];
     for subject in [Subject::Highwater, Subject::HighwaterCached] {
         for (follower, node) in [(false, "the leader"), (true, "a follower")] {
@@ -180,7 +148,6 @@ pub(super) fn round_trip(results: &Results) -> String {
                     node.to_owned(),
                     cell(alone),
                     cell(results.spread(many, p50_ms)),
-                    cell(results.ratio(many, one, p50_ms)),
                 ]);
             }
         }

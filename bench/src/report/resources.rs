@@ -11,7 +11,6 @@ pub(super) fn memory(results: &Results) -> String {
         "After the load, MiB",
         "Peak, MiB",
         "Grants in the load",
-        "Duration, s",
         "Idle wakeups/s",
     ])];
     for memory in results.memories() {
@@ -21,7 +20,6 @@ pub(super) fn memory(results: &Results) -> String {
             number(memory.loaded_mib),
             number(memory.peak_mib),
             count(memory.grants),
-            number(memory.seconds),
             number(memory.wakeups_per_second),
         ]);
     }

@@ -3,7 +3,7 @@
 
 use super::data::Subject::{Production, ProductionCached};
 use super::data::{BATCH_LEASES, Part, Run, Subject, WORKERS, Work};
-use super::figures::{count, number, rate};
+use super::figures::{count, number, quotient, rate, significant};
 use super::markdown::table;
 
 /// Clusters are sized to run at 50% of capacity. The rest covers peaks and the loss of a node.
@@ -46,12 +46,12 @@ pub(crate) fn scale(run: &Run) -> String {
                 leases,
                 ..Work::plain(subject, WORKERS)
             };
-            let rate = run.spread(work, rate)?.median * f64::from(ids);
+            let rate = significant(run.spread(work, rate)?.median) * f64::from(ids);
             let cpu = run.spread(work, |load| load.server_cpu_us)?.median;
             let mut row = vec![
                 title.to_owned(),
                 number(rate),
-                format!("{} ×", number(rate / first?.median)),
+                format!("{} ×", quotient(rate, first?.median)),
                 number(cpu / f64::from(ids)),
             ];
             row.extend(WANTED.map(|wanted| {

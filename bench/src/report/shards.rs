@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::{Results, Sample};
-use super::figures::{Spread, count, number};
+use super::figures::{Spread, count, ratio};
 use super::markdown::{captioned, cell, row};
 
 /// The rows of a bulk insert.
@@ -12,6 +12,8 @@ pub(crate) const BULK_ROWS: u64 = 10_000;
 pub(crate) const CONNECTIONS: u64 = 8;
 /// The inserts per second of a quiet application.
 pub(crate) const QUIET_RATE: u64 = 40;
+/// The duration of a measurement of single rows, as a multiple of `--secs`.
+pub(crate) const LOAD_FACTOR: u32 = 2;
 
 /// The transactions per second of one workload, with each source of ids. If the workload
 /// measures a time, they are the inverse of its median.
@@ -29,8 +31,6 @@ pub(crate) struct Inserts {
 pub(crate) enum Workload {
     QuietPool,
     ConnectionPerRequest,
-    /// The alias keeps the data files of release 0.6.0 readable. Their samples are not reported.
-    #[serde(alias = "bulk-on-new-connection")]
     Bulk,
     SingleRows,
 }
@@ -68,27 +68,31 @@ fn samples(results: &Results, workload: Workload) -> impl Iterator<Item = &Inser
     })
 }
 
-/// Returns the figure with Highwater relative to that with a local sequence, by round.
-fn ratio(results: &Results, workload: Workload) -> Option<Spread> {
-    let of_round =
-        |sample: &Inserts| workload.figure(sample.highwater) / workload.figure(sample.local);
-    Spread::of(samples(results, workload).map(of_round))
+/// Summarizes the figures with a local sequence and with Highwater.
+fn figures(results: &Results, workload: Workload) -> [Option<Spread>; 2] {
+    let spread = |rate: fn(&Inserts) -> f64| {
+        Spread::of(samples(results, workload).map(|sample| workload.figure(rate(sample))))
+    };
+    [
+        spread(|sample| sample.local),
+        spread(|sample| sample.highwater),
+    ]
 }
 
 pub(super) fn headline(results: &Results) -> Option<String> {
-    let pool = number(ratio(results, Workload::QuietPool)?.median);
-    let request = number(ratio(results, Workload::ConnectionPerRequest)?.median);
-    let bulk = number(ratio(results, Workload::Bulk)?.median);
+    let relative = |workload| {
+        let [local, highwater] = figures(results, workload);
+        ratio(highwater, local)
+    };
+    let pool = relative(Workload::QuietPool)?;
+    let request = relative(Workload::ConnectionPerRequest)?;
+    let bulk = relative(Workload::Bulk)?;
     Some(format!(
         "{pool} × the time with a local sequence in a quiet pool, {request} × on a new connection, {bulk} × in bulk"
     ))
 }
 
 pub(super) fn shards(results: &Results) -> String {
-    // Results without this workload come from another method than the caption describes.
-    if ratio(results, Workload::QuietPool).is_none() {
-        return "The stored results are outdated. Run the `shards` part again.\n".to_owned();
-    }
     let mut rows = vec![row([
         "Measurement",
         "Local sequence",
@@ -96,23 +100,23 @@ pub(super) fn shards(results: &Results) -> String {
         "Ratio",
     ])];
     for workload in Workload::ALL {
-        let figures = |rate: fn(&Inserts) -> f64| {
-            Spread::of(samples(results, workload).map(|sample| workload.figure(rate(sample))))
-        };
-        rows.push(vec![
-            workload.title(),
-            cell(figures(|sample| sample.local)),
-            cell(figures(|sample| sample.highwater)),
-            cell(ratio(results, workload)),
-        ]);
+        let [local, highwater] = figures(results, workload);
+        if let Some(ratio) = ratio(highwater, local) {
+            rows.push(vec![workload.title(), cell(local), cell(highwater), ratio]);
+        }
     }
-    let build = results.about.profile();
+    let seconds = results.about.seconds(LOAD_FACTOR);
+    let others = results
+        .about
+        .headline_secs
+        .map_or_else(String::new, |seconds| {
+            format!(" The other rows run for {seconds} s.")
+        });
     let caption = format!(
         "Two PostgreSQL tables have a `bigserial` primary key and one text column. One is [converted](../guide/shards.md) with the default\n\
-        reserve, and leases over TLS from the `{build}` build of the nodes. Only an insert that refills the buffer waits for a node.\n\n\
-        pgbench inserts as an ordinary role, with durable commits. A round's time is the median of unprepared statements, which pick a table at\n\
-        random. The first two rows run at {QUIET_RATE} inserts per second, and exclude the time to connect. The last row saturates one table at a\n\
-        time with prepared statements."
+        reserve, and leases over TLS. Only an insert that refills the buffer waits for a node.\n\n\
+        The first two rows run at {QUIET_RATE} inserts per second, and exclude the time to connect. The last row saturates each table\n\
+        for {seconds} s.{others}"
     );
     captioned(&caption, &rows)
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::data::{Results, Sample};
-use super::figures::{count, number};
+use super::figures::{count, number, quotient};
 use super::markdown::{captioned, row, table};
 
 /// The memory of a node, or the cost of each of `count` added keys or connections.
@@ -94,7 +94,7 @@ pub(super) fn sizing(results: &Results) -> String {
             }) => costs.push(vec![
                 "Idempotency key".to_owned(),
                 count(added),
-                format!("{bytes:.0} bytes"),
+                format!("{} bytes", number(bytes)),
             ]),
             Sample::Sizing(Sizing::Connection {
                 listener,
@@ -103,7 +103,7 @@ pub(super) fn sizing(results: &Results) -> String {
             }) => costs.push(vec![
                 format!("Idle {} connection", listener.title()),
                 count(added.into()),
-                format!("{kib:.1} KiB"),
+                format!("{} KiB", number(kib)),
             ]),
             _ => {}
         }
@@ -130,7 +130,7 @@ fn nodes(footprints: &[Footprint]) -> String {
             count(node.keys),
             count(node.connections.into()),
             number(node.mib),
-            redis.map_or_else(String::new, |redis| number(node.mib / redis.mib)),
+            redis.map_or_else(String::new, |redis| quotient(node.mib, redis.mib)),
             number(node.peak_mib),
         ]);
     }

@@ -8,62 +8,46 @@ use super::figures::{Spread, count};
 use super::markdown::{cell, row, table};
 use super::{availability, clients, fairness, ratios, resources, shards, sizing, throughput};
 
-/// A heading, the part that it reports on, and the function that generates its content.
-type Section = (&'static str, Part, fn(&Results) -> String);
-
-const SECTIONS: [Section; 15] = [
-    ("Comparison", Part::Load, ratios::comparison),
-    (
-        "Production configuration",
-        Part::Configurations,
-        ratios::production,
-    ),
-    ("Throughput", Part::Load, throughput::rates),
-    ("Latency", Part::Load, throughput::latencies),
-    (
-        "Latency between distant nodes",
-        Part::RoundTrip,
-        ratios::round_trip,
-    ),
-    (
-        "Redis and PostgreSQL protocols",
-        Part::Protocols,
-        ratios::protocols,
-    ),
-    ("Failover", Part::Failover, availability::failovers),
-    ("Fairness", Part::Fairness, fairness::fairness),
-    ("Memory", Part::Memory, resources::memory),
-    ("Sizing", Part::Sizing, sizing::sizing),
-    ("Cost per grant", Part::Load, resources::costs),
-    ("Many sequences", Part::Sequences, throughput::sequences),
-    ("Clients", Part::Clients, clients::clients),
-    ("Column default", Part::Shards, shards::shards),
-    ("Hardware limits", Part::Load, resources::limits),
-];
-
 /// Returns all non-empty sections, each under its heading.
 pub(crate) fn tables(run: &Run) -> String {
+    let of = |part, section: fn(&Results) -> String| run.parts.get(&part).map(section);
+    let sections = [
+        ("Failed measurements", Some(failures(run))),
+        ("Comparison", of(Part::Load, ratios::comparison)),
+        ("Throughput", of(Part::Load, throughput::rates)),
+        ("Latency", of(Part::Load, throughput::latencies)),
+        (
+            "Latency between distant nodes",
+            of(Part::RoundTrip, ratios::round_trip),
+        ),
+        (
+            "Redis and PostgreSQL protocols",
+            of(Part::Load, ratios::protocols),
+        ),
+        ("Failover", of(Part::Failover, availability::failovers)),
+        ("Fairness", of(Part::Fairness, fairness::fairness)),
+        ("Memory", of(Part::Memory, resources::memory)),
+        ("Sizing", of(Part::Sizing, sizing::sizing)),
+        ("Cost per grant", of(Part::Load, resources::costs)),
+        ("Many sequences", throughput::sequences(run)),
+        ("Clients", of(Part::Clients, clients::clients)),
+        ("Column default", of(Part::Shards, shards::shards)),
+        ("Hardware limits", of(Part::Load, resources::limits)),
+        ("Machine", environment(run)),
+    ];
     let mut text = String::new();
-    let mut add = |heading: &str, section: String| {
-        if !section.is_empty() {
+    for (heading, section) in sections {
+        if let Some(section) = section.filter(|section| !section.trim().is_empty()) {
             let _infallible = write!(text, "## {heading}\n\n{section}\n");
         }
-    };
-    add("Failed measurements", failures(run));
-    for (heading, part, section) in SECTIONS {
-        add(
-            heading,
-            run.parts.get(&part).map(section).unwrap_or_default(),
-        );
     }
-    add("Machine", environment(run));
     text
 }
 
 /// Returns the comparison with the previous release, or an empty string if it was not measured. A
 /// run prints it to reveal a regression, and the page omits it.
 pub(crate) fn previous_release(run: &Run) -> String {
-    let results = run.parts.get(&Part::Configurations);
+    let results = run.parts.get(&Part::Releases);
     let section = results.map(ratios::releases).unwrap_or_default();
     if section.is_empty() {
         return section;
@@ -81,40 +65,56 @@ fn failures(run: &Run) -> String {
     text
 }
 
-fn environment(run: &Run) -> String {
-    if run.parts.is_empty() {
-        return String::new();
+/// Returns the parts that the page has tables for.
+fn published(run: &Run) -> impl Iterator<Item = (&Part, &Results)> {
+    run.parts
+        .iter()
+        .filter(|(part, _)| **part != Part::Releases)
+}
+
+/// Returns the first part's value, followed by each part that differs. Parts can come from
+/// different runs.
+fn with_exceptions(run: &Run, value: fn(&About) -> String) -> Option<String> {
+    let mut values = published(run).map(|(part, results)| (part.name(), value(&results.about)));
+    let (_, usual) = values.next()?;
+    let mut text = usual.clone();
+    for (part, other) in values.filter(|(_, other)| *other != usual) {
+        let _infallible = write!(text, "; for `{part}`: {other}");
     }
-    // Parts can come from different runs, so list every distinct value.
-    let distinct = |values: fn(&About) -> Vec<String>| {
-        let values = run.parts.values().flat_map(|part| values(&part.about));
-        Vec::from_iter(values.collect::<BTreeSet<_>>()).join("; ")
-    };
-    let machine = distinct(|about| {
-        vec![format!(
+    Some(text)
+}
+
+fn environment(run: &Run) -> Option<String> {
+    let machine = with_exceptions(run, |about| {
+        format!(
             "{}, {} cores, {} GiB, {}, Linux {}",
             about.processor, about.cores, about.memory_gib, about.filesystem, about.kernel
-        )]
-    });
-    let versions = distinct(|about| about.versions.iter().cloned().collect());
-    let loads = distinct(|about| {
-        let measured = about.measured_ms;
-        let warm = about.warm_ms;
-        vec![format!("{measured} ms after a {warm} ms warm-up")]
-    });
+        )
+    })?;
+    let versions = published(run).flat_map(|(_, results)| results.about.versions.clone());
+    let others = versions.filter(|version| !version.starts_with("Highwater "));
+    let others = Vec::from_iter(BTreeSet::from_iter(others)).join("; ");
+    let loads = with_exceptions(run, |about| {
+        format!(
+            "{} s after a {} ms warm-up",
+            about.seconds(1),
+            about.warm_ms
+        )
+    })?;
     let environment = table(&[
         row(["Item", "Value"]),
         row(["Machine", &machine]),
-        row(["Versions", &versions]),
-        row(["Duration of a load", &loads]),
+        row(["Date", &with_exceptions(run, |about| about.date.clone())?]),
+        row(["Highwater", &with_exceptions(run, binary)?]),
+        row(["Other versions", &others]),
+        row(["Duration of a load, unless stated", &loads]),
     ]);
-    format!("{environment}\n{}", parts(run))
+    Some(format!("{environment}\n{}", parts(run)))
 }
 
-/// Returns the version and the build of Highwater, which can differ between parts.
+/// Returns the version and the build of Highwater.
 fn binary(about: &About) -> String {
-    // The previous release, which one part also runs, sorts first.
-    let mut versions = about.versions.iter().rev();
+    let mut versions = about.versions.iter();
     let version = versions.find_map(|version| version.strip_prefix("Highwater "));
     version.map_or_else(String::new, |version| {
         format!("{version}, `{}`", about.profile())
@@ -124,17 +124,12 @@ fn binary(about: &About) -> String {
 fn parts(run: &Run) -> String {
     let mut rows = vec![row([
         "Part",
-        "Date",
-        "Highwater",
         "Duration, s",
         "Grants verified",
         "Rounds",
         "CPU used by other processes, %",
     ])];
-    for part in Part::ALL {
-        let Some(results) = run.parts.get(&part) else {
-            continue;
-        };
+    for (part, results) in published(run) {
         let rounds = results.samples.iter().filter_map(|sample| match sample {
             Sample::Load(load) => Some(load.round),
             Sample::IdRate(rate) => Some(rate.round),
@@ -146,8 +141,6 @@ fn parts(run: &Run) -> String {
         let others = Spread::of(results.all_loads().map(|load| load.others_busy * 100.0));
         rows.push(vec![
             format!("`{}`", part.name()),
-            results.about.date.clone(),
-            binary(&results.about),
             count(results.seconds),
             count(results.verified),
             rounds.map_or_else(String::new, |rounds| rounds.to_string()),

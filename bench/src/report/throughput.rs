@@ -2,15 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use super::data::{Results, Sample, Subject, WORKERS, Work};
-use super::figures::{Spread, count, number, p50_ms, p99_ms, rate};
+use super::data::{Load, Part, Results, Run, Sample, Subject, WORKERS, Work};
+use super::figures::{Spread, count, number, p50_ms, p99_ms, rate, ratio};
 use super::markdown::{captioned, cell, row, table};
+use crate::measurement::u64_to_f64;
 
-/// Returns rows with one subject each, and one column per concurrency.
-fn by_concurrency(results: &Results, cell: impl Fn(Work) -> Option<String>) -> Vec<Vec<String>> {
+/// Returns rows with one subject each: its labels, and then one column per concurrency.
+fn by_concurrency<const N: usize>(
+    results: &Results,
+    head: [&str; N],
+    labels: fn(Subject) -> [&'static str; N],
+    cell: impl Fn(Work) -> Option<String>,
+) -> Vec<Vec<String>> {
     let concurrencies: BTreeSet<usize> =
         results.all_loads().map(|load| load.work.workers).collect();
-    let mut head = row(["System", "Stored on"]);
+    let mut head = row(head);
     head.extend(concurrencies.iter().map(|workers| format!("c={workers}")));
     let mut rows = vec![head];
     for subject in results.published_subjects() {
@@ -19,7 +25,7 @@ fn by_concurrency(results: &Results, cell: impl Fn(Work) -> Option<String>) -> V
             .map(|workers| cell(Work::plain(subject, *workers)))
             .collect();
         if cells.iter().any(Option::is_some) {
-            let mut row = row([subject.title(), subject.storage()]);
+            let mut row = row(labels(subject));
             row.extend(cells.into_iter().map(Option::unwrap_or_default));
             rows.push(row);
         }
@@ -28,7 +34,8 @@ fn by_concurrency(results: &Results, cell: impl Fn(Work) -> Option<String>) -> V
 }
 
 pub(super) fn rates(results: &Results) -> String {
-    let rows = by_concurrency(results, |work| {
+    let labels = |subject: Subject| [subject.title(), subject.storage()];
+    let rows = by_concurrency(results, ["System", "Stored on"], labels, |work| {
         Some(results.spread(work, rate)?.written(number))
     });
     let table = captioned("Each cell is in grants per second.", &rows);
@@ -36,12 +43,17 @@ pub(super) fn rates(results: &Results) -> String {
 }
 
 pub(super) fn latencies(results: &Results) -> String {
-    let rows = by_concurrency(results, |work| {
-        let p50 = results.spread(work, p50_ms)?.median;
-        let p99 = results.spread(work, p99_ms)?.median;
-        Some(format!("{} / {}", number(p50), number(p99)))
-    });
-    let caption = "Each cell is p50 / p99 in milliseconds, as the median of all rounds.";
+    let rows = by_concurrency(
+        results,
+        ["System"],
+        |subject| [subject.title()],
+        |work| {
+            let p50 = results.spread(work, p50_ms)?.median;
+            let p99 = results.spread(work, p99_ms)?.median;
+            Some(format!("{} / {}", number(p50), number(p99)))
+        },
+    );
+    let caption = "Each cell is p50 / p99 in milliseconds.";
     captioned(caption, &rows)
 }
 
@@ -56,18 +68,29 @@ fn works(results: &Results, kind: impl Fn(Work) -> bool) -> Vec<Work> {
     found
 }
 
-pub(super) fn sequences(results: &Results) -> String {
+/// Compares many sequences with the single sequence of the `load` part.
+pub(super) fn sequences(run: &Run) -> Option<String> {
+    let results = run.parts.get(&Part::Sequences)?;
     let mut rows = vec![row([
         "Sequences",
         "Background work",
+        "Duration, s",
         "Grants/s, c=64",
         "Relative to 1 sequence",
         "p50, ms",
         "p99, ms",
-        "Memory of all 3 nodes, MiB",
     ])];
     let one = Work::plain(Subject::Highwater, WORKERS);
-    for work in works(results, |work| work.sequences > 1) {
+    let load = run.parts.get(&Part::Load);
+    let single = load.and_then(|load| load.spread(one, rate));
+    let mut loads = Vec::from_iter(load.map(|load| (load, one)));
+    let many = works(results, |work| work.sequences > 1);
+    loads.extend(many.into_iter().map(|work| (results, work)));
+    let seconds = |load: &Load| u64_to_f64(load.grants) / load.grants_per_second;
+    for (results, work) in loads {
+        let Some(duration) = results.spread(work, seconds) else {
+            continue;
+        };
         let background = if work.saving {
             "all nodes build a snapshot"
         } else {
@@ -76,14 +99,14 @@ pub(super) fn sequences(results: &Results) -> String {
         rows.push(vec![
             count(work.sequences.into()),
             background.to_owned(),
+            number(duration.median),
             cell(results.spread(work, rate)),
-            cell(results.ratio(work, one, rate)),
+            ratio(results.spread(work, rate), single).unwrap_or_default(),
             cell(results.spread(work, p50_ms)),
             cell(results.spread(work, p99_ms)),
-            cell(results.spread(work, |load| load.memory_mib)),
         ]);
     }
-    format!("{}\n{}", table(&rows), restarts(results))
+    Some(format!("{}\n{}", table(&rows), restarts(results)))
 }
 
 fn restarts(results: &Results) -> String {

@@ -1,4 +1,4 @@
-//! Compares the production configuration and the previous release with the plain configuration.
+//! Compares this release with the previous one, to distinguish a regression from a slower machine.
 
 use tokio::time::sleep;
 
@@ -14,12 +14,10 @@ use crate::usage::resident_bytes;
 const LONGER: u32 = 2;
 const CRASHES_PER_ROUND: u32 = 3;
 
-/// Measures the throughput of each setup, and then the idle memory and failover of both releases.
+/// Measures the throughput, idle memory and failover of both releases.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
-    let setups = [Setup::Secured, Setup::Production, Setup::Previous];
-    // Each pair is recorded as its own round, because ratios are taken per round.
-    for (setup, round) in (0..bench.plan.rounds).flat_map(|_| setups).zip(1..) {
-        compare(bench, setup, round).await?;
+    for round in 1..=bench.plan.rounds {
+        compare(bench, round).await?;
     }
     bench.reset_marks();
     let mut releases = Vec::new();
@@ -36,27 +34,26 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     failover::run_trials(bench, releases, bench.plan.rounds * CRASHES_PER_ROUND).await
 }
 
-/// Alternates a new cluster with a new plain one. With more than 2 clusters, each would be paused
-/// for long enough to start an election.
-async fn compare(bench: &mut Bench<'_>, setup: Setup, round: u32) -> Result<(), BenchError> {
+/// Alternates between a new cluster of each release.
+async fn compare(bench: &mut Bench<'_>, round: u32) -> Result<(), BenchError> {
     bench.reset_marks();
-    let mut plain = peers::highwater(bench, Setup::Http)?;
-    let mut other = peers::highwater(bench, setup)?;
-    let (plain_servers, other_servers) =
-        tokio::try_join!(peers::start(&mut plain), peers::start(&mut other))?;
-    let plain_offer = plain.main_offer(peers::leader(&plain).await?);
-    let other_offer = other.main_offer(peers::leader(&other).await?);
+    let mut current = peers::highwater(bench, Setup::Http)?;
+    let mut previous = peers::highwater(bench, Setup::Previous)?;
+    let (current_servers, previous_servers) =
+        tokio::try_join!(peers::start(&mut current), peers::start(&mut previous))?;
+    let current_offer = current.main_offer(peers::leader(&current).await?);
+    let previous_offer = previous.main_offer(peers::leader(&previous).await?);
     let mut loads = [
-        LoadSpec::new(&plain_offer, WORKERS, &plain_servers),
-        LoadSpec::new(&other_offer, WORKERS, &other_servers),
+        LoadSpec::new(&current_offer, WORKERS, &current_servers),
+        LoadSpec::new(&previous_offer, WORKERS, &previous_servers),
     ];
     if round.is_multiple_of(2) {
         loads.reverse();
     }
     bench.loads_in_turns(loads, LONGER, round).await?;
     tokio::try_join!(
-        peers::stop(&plain, plain_servers),
-        peers::stop(&other, other_servers)
+        peers::stop(&current, current_servers),
+        peers::stop(&previous, previous_servers)
     )?;
     Ok(())
 }
