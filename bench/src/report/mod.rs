@@ -14,6 +14,8 @@ mod scale;
 pub(crate) mod shards;
 pub(crate) mod sizing;
 mod tables;
+#[cfg(test)]
+mod tests;
 mod throughput;
 
 pub(crate) use headlines::headlines;
