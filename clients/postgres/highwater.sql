@@ -842,7 +842,8 @@ BEGIN
             highwater.register(sequence_name, 'last'), highwater.register(sequence_name, 'stamp'));
     END IF;%s;
 END $$, (SELECT prosrc FROM pg_proc WHERE oid = 'highwater.take_from_connection'::regproc)));
-ELSE
+-- `highwater postgres convert` replaces a stand-in only when the cluster has its sequences.
+ELSIF current_setting('highwater.keeps_stand_in', true) IS DISTINCT FROM 'on' THEN
     CALL highwater.inline_next_id();
 END IF;
 

@@ -14,8 +14,10 @@
 //! run finishes an interrupted one. Only one sequence is capped at a time, so a margin has to last
 //! only for these steps.
 //!
-//! A database with the stand-in is an exception. Its link replaces the function before these steps,
-//! so the preview warns that its writers must be stopped.
+//! A stand-in is one function for many sequences, so all of those go through steps 1 to 4 before it
+//! is replaced. That precedes every switch, because a switched default would call the stand-in.
+
+use std::collections::BTreeMap;
 
 use highwater_client::{Client, Run};
 use highwater_common::sequence::SequenceName;
@@ -83,6 +85,7 @@ pub(crate) async fn apply(
     })
     .await?;
 
+    let mut prepared = replace_stand_ins(plan, client, options).await?;
     let mut first_ids = Vec::new();
     let mut unproven: Vec<_> = plan.surveys.iter().zip(&tables).collect();
     let mut number = 0;
@@ -99,10 +102,11 @@ pub(crate) async fn apply(
         }
         number += 1;
         report(Progress::Sequence { name, number });
-        // The counters have moved since the preview.
-        let decision = group.decide(client, options).await?;
+        let decision = match prepared.remove(name) {
+            Some(decision) => decision,
+            None => prepare(group, client, options).await?,
+        };
         first_ids.push(decision.limits.first_id.into());
-        prepare(group, &decision, client, options).await?;
 
         // All buffers need the same privileges, so a shard's first one proves them for the others.
         let is_first = |(it, _): &mut (&Survey, _)| decision.mode.and(group.part(it)).is_some();
@@ -144,6 +148,11 @@ async fn set_up(
     linker: &Linker<'_>,
     tables: &Tables<'_>,
 ) -> Result<Vec<Finding>, Error> {
+    if transaction.shard().setup.has_stand_in {
+        transaction
+            .execute("SET LOCAL highwater.keeps_stand_in = on")
+            .await?;
+    }
     transaction.execute(&sql::install()).await?;
     let mut warnings = linker.link(transaction, &tables.sequences()).await?;
     tables.grant(transaction).await?;
@@ -188,14 +197,33 @@ async fn rehearse(plan: &Plan<'_>, survey: &Survey, options: &Options) -> Result
     Ok(())
 }
 
-/// Runs steps 1 to 4.
-async fn prepare(
-    group: &Group<'_>,
-    decision: &Decision,
+/// Prepares the sequences that a stand-in supplies, and then replaces it. Returns their decisions.
+async fn replace_stand_ins(
+    plan: &Plan<'_>,
     client: &Client,
     options: &Options,
-) -> Result<(), Error> {
+) -> Result<BTreeMap<SequenceName, Decision>, Error> {
+    let mut prepared = BTreeMap::new();
+    for group in &plan.groups {
+        if group.parts.iter().any(Part::uses_stand_in) {
+            prepared.insert(group.name.clone(), prepare(group, client, options).await?);
+        }
+    }
+    let shards = plan.surveys.iter().map(|survey| &survey.shard);
+    each(shards.filter(|it| it.setup.has_stand_in), async |shard| {
+        shard
+            .execute("CALL highwater.inline_next_id()", End::Commit)
+            .await
+    })
+    .await?;
+    Ok(prepared)
+}
+
+/// Runs steps 1 to 4, and returns the decision that they have applied.
+async fn prepare(group: &Group<'_>, client: &Client, options: &Options) -> Result<Decision, Error> {
     let name = &group.name;
+    // The counters have moved since the preview.
+    let decision = group.decide(client, options).await?;
     each(&group.parts, async |part| {
         let Some(mode) = decision.change_of(part) else {
             return Ok(());
@@ -229,8 +257,8 @@ async fn prepare(
         }
         fill(part, name, decision.mode).await
     })
-    .await
-    .map(drop)
+    .await?;
+    Ok(decision)
 }
 
 async fn import(client: &Client, entry: &ImportBody, run: Run) -> Result<(), Error> {
@@ -265,7 +293,7 @@ async fn cap(part: &Part<'_>, caps: &[u64], options: &Options) -> Result<(), Err
     Ok(())
 }
 
-/// Fills an empty reserve by taking an id from it.
+/// Fills an empty reserve by taking an id from it. `next_id` may still be the stand-in.
 async fn fill(part: &Part<'_>, name: &SequenceName, mode: Option<Mode>) -> Result<(), Error> {
     if !matches!(mode, Some(Mode::ReserveMs(_))) {
         return Ok(());
@@ -273,7 +301,7 @@ async fn fill(part: &Part<'_>, name: &SequenceName, mode: Option<Mode>) -> Resul
     let name = literal(name);
     let query = format!(
         "SET LOCAL statement_timeout = '15s';
-         SELECT highwater.next_id({name}) FROM highwater.reserves({name}) WHERE ids_left = 0"
+         SELECT highwater.take_slowly({name}) FROM highwater.reserves({name}) WHERE ids_left = 0"
     );
     let attempt = async || part.survey.shard.execute(&query, End::Commit).await;
     for _ in 1..FILL_ATTEMPTS {

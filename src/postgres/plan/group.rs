@@ -70,6 +70,11 @@ impl Part<'_> {
         local.chain(&self.converted).copied()
     }
 
+    /// Returns whether keys on this shard take their ids from the stand-in.
+    pub(in crate::postgres) fn uses_stand_in(&self) -> bool {
+        !self.converted.is_empty() && self.survey.shard.setup.has_stand_in
+    }
+
     /// Returns whether keys on this shard take their ids from the cluster.
     fn is_leasing(&self) -> bool {
         !self.converted.is_empty() && !self.survey.shard.setup.has_stand_in

@@ -8,9 +8,10 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 
-from conversion import Conversion
+from conversion import Conversion, Database
 from nodes import wait_until
 from shards import value
+from tools import ROOT
 
 SOCKET = ".s.PGSQL.5432"
 SKEW = 5_000_000
@@ -94,3 +95,28 @@ class Interruptions(Conversion):
                 self.assert_shared(*ids[0], *ids[1], above=0)
                 self.assertGreater(ids[0][-1], SKEW)
                 self.check(*shards)
+
+    def test_database_with_the_stand_in_keeps_inserting_and_another_run_finishes(self):
+        for commits in itertools.count():
+            self.setUp()
+            shard = Database(self, (ROOT / "clients/postgres/stand_in.sql").read_text())
+            # The first table in the plan has a local sequence, which must never switch to the stand-in.
+            tables = [f"{self.table}_{suffix}" for suffix in "abc"]
+            with shard.connect() as app:
+                app.execute(f"CREATE TABLE {tables[0]} (id bigint GENERATED ALWAYS AS IDENTITY (START {SKEW}) PRIMARY KEY)")
+                for table in tables[1:]:
+                    app.execute(f"CREATE TABLE {table} (id bigint DEFAULT highwater.next_id('{table}') PRIMARY KEY)")
+                inserts = [f"INSERT INTO {table} DEFAULT VALUES RETURNING id" for table in tables]
+                before = [value(app, insert) for insert in inserts]
+
+                if self.convert_until([shard], commits):
+                    break
+                meanwhile = [value(app, insert) for insert in inserts]
+                self.convert(shard)
+                after = [value(app, insert) for insert in inserts]
+
+            for ids in zip(before, meanwhile, after):
+                self.assertEqual(list(ids), sorted(set(ids)), commits)
+            self.assertEqual(shard.value("SELECT count(*) FROM highwater.reserves() WHERE ids_left > 0"), len(tables))
+            self.check(shard)
+        self.assertGreater(commits, len(tables))
