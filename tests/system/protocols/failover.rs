@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 use tokio::time::timeout;
 
-use crate::protocols::client_program;
+use crate::protocols::{client_program, compile_go_program};
 use crate::support::cluster::{bootstrap, create_sequence, program};
 use crate::support::manual::read_page;
 use crate::support::protocols::{LISTEN, address};
@@ -119,17 +119,9 @@ async fn lease_from_each(applications: &mut [Application], lines: &[&str]) -> BT
     distinct
 }
 
-/// Runs the Go program without input, which fills Go's build cache. On a busy machine, the first
-/// compilation of pgx takes longer than the wait for an id.
-async fn compile_go_program() {
-    let mut command = client_program("failover.go");
-    command.args(["pgx", "unused"]).stdin(Stdio::null());
-    assert!(command.status().await.unwrap().success());
-}
-
 /// Checks that open and new clients get higher ids after `fault` has hit their first node.
 async fn assert_clients_survive(fault: impl AsyncFnOnce(&mut LocalCluster, u64)) {
-    compile_go_program().await;
+    compile_go_program("failover.go").await;
     let directory = tempfile::tempdir().unwrap();
     let cluster =
         LocalCluster::create_with_network(directory.path(), ClusterSize::Three, program());

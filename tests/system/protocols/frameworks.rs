@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::protocols::client_program;
+use crate::protocols::{client_program, compile_go_program};
 use crate::support::protocols::{Server, address, run, three_nodes};
 use crate::support::socket::Socket;
 use crate::support::timeouts::WAIT_TIMEOUT;
@@ -95,6 +95,7 @@ async fn spring_incrementers_take_distinct_ids() {
 #[tokio::test]
 #[ignore = "needs frameworks: run scripts/test-release"]
 async fn pgx_and_go_redis_take_distinct_ids() {
+    compile_go_program("frameworks.go").await;
     let libraries = [("pgx", "postgres"), ("go-redis", "redis")];
     assert_libraries_take_new_ids("frameworks.go", &libraries).await;
 }

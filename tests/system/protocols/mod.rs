@@ -40,3 +40,12 @@ fn client_program(file: &str) -> Command {
     command.arg(path);
     command
 }
+
+/// Fills Go's build cache. On a busy machine, the first compilation of pgx takes longer than a test
+/// waits for the program.
+async fn compile_go_program(file: &str) {
+    let mut command = client_program(file);
+    // `go run` then starts `true` instead of the program.
+    command.env("GOFLAGS", "-exec=true");
+    assert!(command.status().await.unwrap().success());
+}
