@@ -214,6 +214,6 @@ export class RetryLoop<T> {
 }
 
 function unknownOutcome(call: Call<unknown>, { message, problem }: Pick<Failure, "message" | "problem">): Error {
-  const advice = call.advice ?? "it is safe to retry";
+  const advice = call.advice ?? "retry it";
   return new UnknownOutcome(`the request may have been applied: ${message}; ${advice}`, problem);
 }

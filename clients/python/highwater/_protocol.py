@@ -35,7 +35,7 @@ class Request(NamedTuple):
     path: str
     body: Mapping[str, Any] | None = None
     key: str | None = None
-    retry_hint: str = "it is safe to retry"
+    retry_hint: str = "retry it"
     refill: Refill | None = None
     node_timeout_max: float = float("inf")
     connect_timeout_max: float = float("inf")

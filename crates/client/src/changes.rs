@@ -27,8 +27,9 @@ pub enum Run {
     Dry,
 }
 
-/// Operations that create or modify sequences, returned by [`Client::changes`]. All of them are
-/// safe to retry.
+/// Operations that create or modify sequences, returned by [`Client::changes`]. Each names a
+/// target state, so the client retries it. They have no idempotency key, so an attempt that was
+/// delayed can still be applied after a later change.
 ///
 /// Advancing, importing, retiring or recreating a sequence drops the ids that this client has
 /// buffered for it, as [`Client::discard`] does. This also happens if the outcome is unknown or the

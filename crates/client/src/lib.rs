@@ -164,7 +164,7 @@ impl Client {
         Reads::new(self, consistency)
     }
 
-    /// Creates a sequence, or succeeds if it exists with the same settings. Safe to retry. See
+    /// Creates a sequence, or succeeds if it exists with the same settings. See
     /// [`Changes::create_sequence`].
     ///
     /// # Errors
@@ -180,7 +180,7 @@ impl Client {
             .await
     }
 
-    /// Changes a sequence's settings. Safe to retry. See [`Changes::alter_sequence`].
+    /// Changes a sequence's settings. See [`Changes::alter_sequence`].
     ///
     /// # Errors
     /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
@@ -209,7 +209,7 @@ impl Client {
             .await
     }
 
-    /// Retires a sequence. Safe to retry. See [`Changes::retire_sequence`].
+    /// Retires a sequence. See [`Changes::retire_sequence`].
     ///
     /// # Errors
     /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the change may have been
@@ -221,7 +221,7 @@ impl Client {
         self.changes(Run::Real).retire_sequence(sequence).await
     }
 
-    /// Raises a sequence's high-water mark to at least `to`. Safe to retry. See
+    /// Raises a sequence's high-water mark to at least `to`. See
     /// [`Changes::advance`].
     ///
     /// # Errors
@@ -235,7 +235,7 @@ impl Client {
         self.changes(Run::Real).advance(sequence, to).await
     }
 
-    /// Creates or advances several sequences in one commit. Safe to retry. See [`Changes::import`].
+    /// Creates or advances several sequences in one commit. See [`Changes::import`].
     ///
     /// # Errors
     /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the import may have been

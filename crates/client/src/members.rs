@@ -29,7 +29,7 @@ pub enum MemberChange {
 }
 
 /// Membership operations, returned by [`Client::members`]. Each change specifies a target state, so
-/// it is safe to retry. It returns `true` only if it certainly made the change. [`Members::apply`]
+/// it can be retried. It returns `true` only if it certainly made the change. [`Members::apply`]
 /// also reports if the client cannot know.
 #[derive(Debug, Clone, Copy)]
 pub struct Members<'a> {

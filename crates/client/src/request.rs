@@ -36,7 +36,7 @@ impl Effect {
                 "retry the lease; if the first one was applied, its ids become a gap"
             }
             Self::Repeated => "check highwater cluster status before you repeat the request",
-            Self::None | Self::Idempotent => "retry the request, which is safe to send twice",
+            Self::None | Self::Idempotent => "retry the request",
         }
     }
 }

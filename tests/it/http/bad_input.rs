@@ -526,8 +526,7 @@ async fn invalid_settings_marks_and_keys_are_rejected() {
             create("{}").header("Idempotency-Key: k").expect_error(
                 400,
                 "invalid_key",
-                "this endpoint does not accept an Idempotency-Key header, because it is already \
-                 safe to retry",
+                "this endpoint does not accept an Idempotency-Key header; retry without one",
             ),
         ])
         .await;

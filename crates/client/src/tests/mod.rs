@@ -408,11 +408,7 @@ async fn rejection_after_lost_response_is_unknown() {
     let error = keyed.await.unwrap_err();
 
     assert_eq!(error.outcome(), ProblemOutcome::Unknown);
-    assert!(
-        error
-            .to_string()
-            .ends_with("; retry the request, which is safe to send twice")
-    );
+    assert!(error.to_string().ends_with("; retry the request"));
 }
 
 #[tokio::test]

@@ -1,7 +1,6 @@
 //! `highwater member`: lists and changes the members of a running cluster.
 //!
-//! Each change names a target state, so it is safe to retry. The subcommand retries until its
-//! timeout.
+//! Each change names a target state, so the subcommand retries it until its timeout.
 
 mod prune;
 
@@ -37,7 +36,7 @@ Start a new node with an empty data directory and the URL of any member:
   highwater serve --join http://127.0.0.1:7101 --data-dir ./data/4 \\
     --listen 127.0.0.1:7104 --peer-listen 127.0.0.1:7204
 
-Membership changes are safe to retry. Name the new node when you retry add or
+You can retry a membership change. Name the new node when you retry add or
 replace, because it may already be a voter. Each change waits up to --timeout
 (30s by default) for its preconditions.
 

@@ -51,10 +51,7 @@ pub(crate) enum ApiError {
          {IDEMPOTENCY_KEY_BYTES_MAX} printable ASCII characters"
     )]
     InvalidKey,
-    #[error(
-        "this endpoint does not accept an Idempotency-Key header, because it is already safe to \
-         retry"
-    )]
+    #[error("this endpoint does not accept an Idempotency-Key header; retry without one")]
     NoKey,
     #[error("invalid query: {reason}")]
     InvalidQuery { reason: String },
