@@ -14,6 +14,10 @@ window when a lease does not fit in it or the leader changes. In any other
 sequence, every gap must be explained by a request that got no response (unknown
 outcome).
 ";
+const SPEED: &str = "\
+The demo does not measure speed. For that, run highwater bench against an
+optimized build.
+";
 
 /// Returns the verdict on the first line, followed by the counts and their meaning.
 pub(super) fn text(result: &RunResult<Summary>) -> String {
@@ -53,7 +57,7 @@ pub(super) fn text(result: &RunResult<Summary>) -> String {
         });
     let table = table.row(["seconds", &summary.seconds.to_string()]);
     let meaning = match verdict {
-        RunVerdict::Holds => format!("{PASSED}\n{GAPS}"),
+        RunVerdict::Holds => format!("{PASSED}\n{GAPS}\n{SPEED}"),
         RunVerdict::Violated => "Failed: the checker found a violation.".to_owned(),
         RunVerdict::HarnessFailure => "Inconclusive: the run did not finish.".to_owned(),
     };

@@ -161,7 +161,7 @@ fn draw_stats(frame: &mut Frame<'_>, view: &DemoView, area: Rect, colours: Colou
     ];
     let widest = lines.iter().map(|line| line.width() + 1).max().unwrap_or(0);
     let text_width = u16::try_from(widest).unwrap_or(u16::MAX).max(STATS_WIDTH);
-    let block = section("grants", area.width);
+    let block = section("grants (not a benchmark)", area.width);
     let inner = block.inner(area);
     frame.render_widget(fit::paragraph(lines, area.width).block(block), area);
     let chart_area = Rect {
