@@ -84,6 +84,35 @@ async fn cluster_script_starts_kills_restarts_and_stops_nodes() {
 }
 
 #[test]
+fn cluster_script_prefers_the_release_build_then_path_then_the_dev_build() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let _cluster = LocalCluster::create(directory, ClusterSize::Three, cluster::program()).unwrap();
+    // The machine may have its own highwater, so PATH gets only the script's tools.
+    let link_tools = "mkdir bin debug release && \
+        ln -s $(type -P awk basename bash cat curl dirname realpath sort) bin";
+    run(isolated_command("bash")
+        .args(["-c", link_tools])
+        .current_dir(directory));
+
+    for place in ["debug", "bin", "release"] {
+        let create = format!(
+            "printf '#!/bin/sh\\necho {place}' > {place}/highwater && chmod +x {place}/highwater"
+        );
+        run(isolated_command("bash")
+            .args(["-c", &create])
+            .current_dir(directory));
+
+        let output = run(script_command(directory, &["status"])
+            .env_remove("HIGHWATER_BIN")
+            .env("CARGO_TARGET_DIR", directory)
+            .env("PATH", directory.join("bin")));
+
+        assert_eq!(output.lines().last(), Some(place));
+    }
+}
+
+#[test]
 fn cluster_script_adds_and_keeps_tokens_and_postgres_listeners() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();

@@ -16,7 +16,7 @@ use crate::support::timeouts::STABLE_LEADER;
 const SEPARATOR: &str = "--- exit code ";
 
 /// The commands that are not run: they build or test the project, or need a terminal.
-const NOT_RUN: [&str; 2] = ["cargo ", "highwater top"];
+const NOT_RUN: [&str; 3] = ["cargo ", "scripts/demo", "highwater top"];
 
 /// Returns the commands of a page. A `python` block becomes a command, and the next `text` block
 /// is its output.
@@ -57,7 +57,8 @@ fn follow(page: &str, variables: &[(&str, &str)]) {
         format!("{command}\nstatus=$?; echo \"{SEPARATOR}$status\"; (exit $status)\n")
     });
     let binaries = Path::new(env!("CARGO_BIN_EXE_highwater")).parent().unwrap();
-    let path = format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap());
+    fs::create_dir(home.join("target")).unwrap();
+    symlink(binaries, home.join("target/debug")).unwrap();
     let output = fs::File::create(&log).unwrap();
 
     // In its own PID namespace, the shell takes every process that it started with it.
@@ -65,7 +66,7 @@ fn follow(page: &str, variables: &[(&str, &str)]) {
         .args(["--pid", "--kill-child", "--mount-proc", "bash", "-c"])
         .arg(steps.collect::<String>())
         .env_clear()
-        .env("PATH", path)
+        .env("PATH", std::env::var("PATH").unwrap())
         .envs([STABLE_LEADER])
         .envs(variables.iter().copied())
         .env("PYTHONDONTWRITEBYTECODE", "1")
@@ -106,8 +107,8 @@ async fn readme_works_from_top_to_bottom() {
         let variables = [
             ("PGHOST", database.socket.to_str().unwrap()),
             ("PGUSER", "postgres"),
-            // Without these, scripts/cluster would build a binary and store data in the checkout.
-            ("HIGHWATER_BIN", env!("CARGO_BIN_EXE_highwater")),
+            // Without these, scripts/cluster would use the checkout's builds and data.
+            ("CARGO_TARGET_DIR", "target"),
             ("HIGHWATER_DATA", "highwater-data/cluster"),
         ];
         follow(read_page("README.md"), &variables);

@@ -134,7 +134,8 @@ impl Superblock {
         hard_state: &HardState,
     ) -> Result<(), StoreError> {
         let mut bytes = slot(0, owner, hard_state);
-        bytes.resize(FILE_BYTES, 0);
+        // In an unoptimized build, `resize` would write one byte at a time.
+        bytes.append(&mut vec![0; FILE_BYTES - bytes.len()]);
         durable_file::replace(path, &bytes).map_err(StoreError::io("write", path))
     }
 
