@@ -88,6 +88,10 @@ pub(crate) async fn run(
         let Survey { shard, buffers, .. } = inspection.survey;
         report.problems.extend(inspection.problems);
         report.warnings.extend(inspection.warnings);
+        // The cluster has not granted a stand-in's ids, so they do not show that it has lost any.
+        if shard.setup.has_stand_in {
+            continue;
+        }
         for (name, (keys, stored_id)) in &inspection.sequences {
             let found = existing.get(name);
             let checked = findings::require_covered(name, found, *stored_id)

@@ -57,8 +57,8 @@ pub(super) struct Series {
 #[derive(Debug)]
 pub(super) struct Usage {
     pub(super) counters: Vec<Counter>,
-    /// The highest id that a stand-in has stored.
-    pub(super) stand_in_id: u64,
+    /// The highest id that a stand-in has stored, or `None` if no key uses one.
+    pub(super) stand_in_id: Option<u64>,
     /// The highest value of the narrowest column.
     pub(super) column_max: u64,
 }
@@ -139,7 +139,7 @@ impl Usage {
                 max_value,
             })?;
         let passed = self.counters.iter().filter(|it| has_passed(it));
-        let mut local_ids = passed.map(|it| it.stored_id).chain([self.stand_in_id]);
+        let mut local_ids = passed.map(|it| it.stored_id).chain(self.stand_in_id);
         Ok(Limits {
             settings,
             mark,
@@ -173,12 +173,12 @@ impl Usage {
 
     fn highest_id(&self) -> u64 {
         let ids = self.counters.iter().map(Counter::highest_id);
-        ids.fold(self.stand_in_id, u64::max)
+        ids.chain(self.stand_in_id).max().unwrap_or(0)
     }
 
     fn margin(&self, max_value: u64, requested: Option<NonZeroU64>) -> u64 {
-        // Nothing has counted locally.
-        if self.counters.is_empty() && self.stand_in_id == 0 {
+        // Nothing counts locally.
+        if self.counters.is_empty() && self.stand_in_id.is_none() {
             return 0;
         }
         let ids = Settings::new(0, 1, max_value, Settings::MAX_LEASE_DEFAULT);
@@ -239,7 +239,7 @@ mod tests {
         };
         Usage {
             counters: counters.iter().map(counter).collect(),
-            stand_in_id: 0,
+            stand_in_id: None,
             column_max,
         }
     }

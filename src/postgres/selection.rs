@@ -43,6 +43,20 @@ impl Selection {
         };
         self.tables.iter().filter_map(problem).collect()
     }
+
+    /// Returns a problem for each omitted key that uses a stand-in. It would lease from a sequence
+    /// that is missing or below its stored ids.
+    pub(super) fn omitted_stand_in_keys(&self, surveys: &[Survey]) -> Vec<Finding> {
+        let mut problems = Vec::new();
+        for survey in surveys.iter().filter(|it| it.shard.setup.has_stand_in) {
+            for (key, _) in survey.converted().filter(|(key, _)| !self.includes(key)) {
+                let what = format!("{key} is not selected, but uses the stand-in");
+                let hint = "select its table too, because the stand-in is replaced for all tables";
+                problems.push(Finding::new(what, hint).on(&survey.shard));
+            }
+        }
+        problems
+    }
 }
 
 fn matching<'a>(pattern: &'a str, surveys: &'a [Survey]) -> impl Iterator<Item = &'a Key> {

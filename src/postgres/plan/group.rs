@@ -160,7 +160,7 @@ impl<'a> Group<'a> {
 
         let mut usage = Usage {
             counters: Vec::new(),
-            stand_in_id: 0,
+            stand_in_id: None,
             column_max: self.column_max(),
         };
         for (part, (counters, stored_id)) in self.parts.iter().zip(positions) {
@@ -168,8 +168,8 @@ impl<'a> Group<'a> {
             if part.is_leasing() {
                 let covered = findings::require_covered(&self.name, found, stored_id);
                 covered.map_err(|problem| problem.on(&part.survey.shard))?;
-            } else {
-                usage.stand_in_id = usage.stand_in_id.max(stored_id);
+            } else if part.uses_stand_in() {
+                usage.stand_in_id = usage.stand_in_id.max(Some(stored_id));
             }
         }
         let limits = usage.limits(found.and_then(series), options.margin);

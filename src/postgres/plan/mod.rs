@@ -75,6 +75,7 @@ impl<'a> Plan<'a> {
         let new_server = options.listener.for_new_server(surveys)?;
         let mut problems = selection.unmatched(surveys);
         problems.extend(selection.unconvertible(surveys));
+        problems.extend(selection.omitted_stand_in_keys(surveys));
         problems.extend(findings::disagreements(surveys, selection));
         let selected = select_counters(surveys, selection, &mut problems);
         let mut preview = Preview::new(surveys, selection);

@@ -119,7 +119,8 @@ impl Preview {
             }
             if shard.setup.has_stand_in {
                 let what = "this database has the stand-in, and will lease from the cluster";
-                let hint = "check that it is no copy for tests, and stop its writers meanwhile";
+                let hint = "check that it is no copy for tests, stop its writers meanwhile, and \
+                    import each sequence that it uses and that this plan does not list";
                 self.warnings.push(Finding::new(what, hint).on(shard));
             }
             let added: i64 = parts

@@ -289,9 +289,42 @@ class Setups(Conversion):
         self.assert_shared(shard.insert())
         self.assert_shared(shard.insert("photos_2"))
 
-    def test_application_loses_the_routines_that_its_stand_in_created(self):
+    def shard_with_stand_in(self):
         shard = Database(self, (ROOT / "clients/postgres/stand_in.sql").read_text())
         shard.run("CREATE TABLE photos (id bigint DEFAULT highwater.next_id('photos'))")
+        return shard
+
+    def test_selection_may_omit_a_local_key_but_no_key_of_the_stand_in(self):
+        shard = self.shard_with_stand_in()
+        shard.run("CREATE TABLE notes (id bigserial)")
+        for options in [("--skip", self.table), ("--table", "notes")]:
+            output = self.cluster.postgres("convert", shard, "--yes", *options, code=4)
+            self.assertIn(f"{self.table}.id is not selected", output)
+        self.assertEqual(shard.insert(), 1)
+
+        self.convert(shard, "--table", self.table)
+
+        self.assert_shared(shard.insert())
+        self.assertEqual(shard.insert("notes"), 1)
+
+    def test_empty_table_of_the_stand_in_gets_a_margin(self):
+        shard = self.shard_with_stand_in()
+
+        self.convert(shard)
+
+        self.assert_shared(shard.insert())
+
+    def test_check_does_not_blame_the_cluster_for_ids_of_the_stand_in(self):
+        shard = self.shard_with_stand_in()
+        shard.insert()
+
+        output = self.check(shard, code=10)
+
+        self.assertIn("is the stand-in", output)
+        self.assertNotIn("cluster lacks", output)
+
+    def test_application_loses_the_routines_that_its_stand_in_created(self):
+        shard = self.shard_with_stand_in()
         shard.insert()
 
         self.convert(shard)
