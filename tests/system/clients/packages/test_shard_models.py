@@ -32,7 +32,7 @@ model photos {
 PRISMA_PUSH = """
 import { readFileSync } from "node:fs";
 import { PrismaPg } from "@prisma/adapter-pg";
-import { bindMigrationAwareSqlAdapterFactory as bind } from "@prisma/driver-adapter-utils";
+import { bindMigrationAwareSqlAdapterFactory as bind, ColumnTypeEnum } from "@prisma/driver-adapter-utils";
 import { SchemaEngine } from "@prisma/schema-engine-wasm";
 import pg from "pg";
 
@@ -45,9 +45,23 @@ class Pool extends pg.Pool {
     return result;
   }
 }
+// The engine needs a constraint's type as a character. From PostgreSQL 18, NOT NULL is such a constraint.
+class Factory extends PrismaPg {
+  async connect() {
+    const connection = await super.connect();
+    const queryRaw = connection.queryRaw.bind(connection);
+    connection.queryRaw = async (query) => {
+      const result = await queryRaw(query);
+      const column = result.columnNames.indexOf("constraint_type");
+      if (column >= 0) result.columnTypes[column] = ColumnTypeEnum.Character;
+      return result;
+    };
+    return connection;
+  }
+}
 const path = "schema.prisma";
 const content = readFileSync(path, "utf8");
-const adapter = bind(new PrismaPg(new Pool({ connectionString: process.env.DATABASE_URL })));
+const adapter = bind(new Factory(new Pool({ connectionString: process.env.DATABASE_URL })));
 const engine = await SchemaEngine.new({ datamodels: [[path, content]] }, () => {}, adapter);
 const filters = { externalTables: [], externalEnums: [] };
 console.log(await engine.schemaPush({ force: false, schema: { files: [{ path, content }] }, filters }));
