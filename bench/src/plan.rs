@@ -115,7 +115,13 @@ impl ValueEnum for Part {
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
-        Some(PossibleValue::new(self.name()))
+        let value = PossibleValue::new(self.name());
+        // Scripts written for release 0.6.0 use these names.
+        Some(match self {
+            Self::Load => value.alias("protocols"),
+            Self::Releases => value.alias("configurations"),
+            _ => value,
+        })
     }
 }
 
