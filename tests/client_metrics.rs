@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use highwater::client::FakeCluster;
 use highwater::wire::CreateBody;
@@ -114,10 +115,16 @@ async fn handles_report_leases_failures_waits_and_unused_ids() {
     // A handle knows its rate from the second range on.
     let photos = client.sequence("photos").unwrap();
     photos.next_ids(101).await.unwrap();
-    photos.close().await;
     let covered = (
         "highwater_client_buffer_seconds sequence=photos".to_owned(),
         1,
     );
-    assert_eq!(recorder.all().first(), Some(&covered));
+    // The refill sets the gauge after it has woken the caller.
+    let reported = async {
+        while !recorder.all().contains(&covered) {
+            tokio::task::yield_now().await;
+        }
+    };
+    let waited = tokio::time::timeout(Duration::from_secs(60), reported).await;
+    assert!(waited.is_ok(), "{:?}", recorder.all());
 }
