@@ -14,8 +14,9 @@
 //! run finishes an interrupted one. Only one sequence is capped at a time, so a margin has to last
 //! only for these steps.
 //!
-//! A stand-in is one function for many sequences, so all of those go through steps 1 to 4 before it
-//! is replaced. That precedes every switch, because a switched default would call the stand-in.
+//! The exception is a stand-in, which is one function for many sequences. All of those go through
+//! steps 1 to 4 before it is replaced. That precedes every switch, because a switched default would
+//! call the stand-in.
 
 use std::collections::BTreeMap;
 
