@@ -28,8 +28,8 @@ pub enum Run {
 }
 
 /// Operations that create or modify sequences, returned by [`Client::changes`]. Each names a
-/// target state, so the client retries it. They have no idempotency key, so an attempt that was
-/// delayed can still be applied after a later change.
+/// target state, so the client retries it. Only an advance has an idempotency key, so a delayed
+/// attempt of the others can still be applied after a later change.
 ///
 /// Advancing, importing, retiring or recreating a sequence drops the ids that this client has
 /// buffered for it, as [`Client::discard`] does. This also happens if the outcome is unknown or the

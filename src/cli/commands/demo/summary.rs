@@ -15,8 +15,8 @@ sequence, every gap must be explained by a request that got no response (unknown
 outcome).
 ";
 const SPEED: &str = "\
-The demo does not measure speed. For that, run highwater bench against an
-optimized build.
+The demo does not measure speed. For that, use an optimized build and see
+highwater bench --help.
 ";
 
 /// Returns the verdict on the first line, followed by the counts and their meaning.
