@@ -88,10 +88,6 @@ pub(crate) async fn run(
         let Survey { shard, buffers, .. } = inspection.survey;
         report.problems.extend(inspection.problems);
         report.warnings.extend(inspection.warnings);
-        // The cluster has not granted a stand-in's ids, so they do not show that it has lost any.
-        if shard.setup.has_stand_in {
-            continue;
-        }
         for (name, (keys, stored_id)) in &inspection.sequences {
             let found = existing.get(name);
             let checked = findings::require_covered(name, found, *stored_id)
@@ -112,6 +108,8 @@ impl<'a> Inspection<'a> {
         for key in survey.keys.iter().filter(|key| selection.includes(key)) {
             let counts_locally = |hint| Finding::new(format!("{key} counts locally"), hint);
             match &key.source {
+                // The cluster has not granted a stand-in's ids, so they do not show that it has lost any.
+                Source::Highwater { .. } if survey.shard.setup.has_stand_in => {}
                 Source::Highwater { sequence } => match findings::sequence_name(key, sequence) {
                     Ok(name) => sequences.entry(name).or_default().0.push(key),
                     Err(problem) => problems.push(problem),
