@@ -25,22 +25,13 @@ SET LOCAL search_path = pg_catalog, pg_temp;
 CREATE EXTENSION IF NOT EXISTS dblink SCHEMA public;
 CREATE SCHEMA IF NOT EXISTS highwater;
 
--- No sequence is created as UNLOGGED, because some releases of PostgreSQL corrupt a new one when a
--- replica is promoted. Release 0.6.0 created two, which are replaced only if that has happened.
-BEGIN
-    PERFORM pg_sequence_last_value(to_regclass('highwater.calls')), pg_sequence_last_value(to_regclass('highwater.last_id'));
-EXCEPTION WHEN internal_error THEN
-    DROP FUNCTION IF EXISTS highwater.as_lastval;
-    DROP SEQUENCE highwater.calls, highwater.last_id;
-END;
-
 -- Makes lastval() return the connection's latest id. The value that it stores has no meaning.
-CREATE SEQUENCE IF NOT EXISTS highwater.last_id MINVALUE 0 CYCLE;
+CREATE SEQUENCE IF NOT EXISTS highwater.logged_id MINVALUE 0 CYCLE;
 
 -- Returns its argument, and makes it the result of lastval(). That follows the sequence of the latest
 -- nextval, and setval then replaces its value.
 CREATE OR REPLACE FUNCTION highwater.as_lastval(id bigint) RETURNS bigint
-RETURN CASE WHEN nextval('highwater.last_id') IS NOT NULL THEN setval('highwater.last_id', id) END;
+RETURN CASE WHEN nextval('highwater.logged_id') IS NOT NULL THEN setval('highwater.logged_id', id) END;
 
 -- Returns the Unix time in milliseconds. Unlike a timestamp, its text does not depend on DateStyle.
 CREATE OR REPLACE FUNCTION highwater.clock_ms() RETURNS bigint
@@ -175,6 +166,32 @@ END $$;
 -- Invariant: before a range supplies an id, it skips one id for each call that was rolled back
 -- since its last use.
 
+-- Some releases of PostgreSQL corrupt a new unlogged sequence when a replica is promoted.
+CREATE OR REPLACE FUNCTION highwater.is_corrupt(sequence regclass) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_catalog.pg_sequence_last_value(sequence);
+    RETURN false;
+EXCEPTION WHEN internal_error THEN
+    RETURN true;
+END $$;
+
+-- Release 0.6.0 created both of these as UNLOGGED.
+IF highwater.is_corrupt(to_regclass('highwater.calls')) THEN
+    DROP SEQUENCE highwater.calls;
+END IF;
+IF highwater.is_corrupt(to_regclass('highwater.last_id')) THEN
+    DROP SEQUENCE highwater.last_id;
+END IF;
+
+-- Replaces logged_id in this part, which would otherwise write 2 WAL records for every id. A corrupt
+-- sequence fails pg_dump, so `highwater postgres convert`, which creates buffers, avoids that risk.
+IF current_setting('highwater.converting', true) = 'on' THEN
+    CREATE SEQUENCE IF NOT EXISTS highwater.last_id MINVALUE 0 CYCLE;
+ELSE
+    CREATE UNLOGGED SEQUENCE IF NOT EXISTS highwater.last_id MINVALUE 0 CYCLE;
+END IF;
+
 -- Numbers the calls. The cache gives each connection consecutive numbers. The jump at the end of a
 -- cache looks like a rollback, which only skips ids.
 CREATE SEQUENCE IF NOT EXISTS highwater.calls CACHE 1000000;
@@ -256,18 +273,25 @@ DECLARE
     age_ms CONSTANT bigint := highwater.clock_ms() OPERATOR(pg_catalog.-) held.received_ms;
     next_size CONSTANT bigint := highwater.next_range_size(held.size, held.used, skipped, age_ms);
     used bigint := held.used OPERATOR(pg_catalog.+) skipped;
+    id bigint;
     -- PERFORM would run a query, which is several times slower than an assignment to this.
     ignored pg_catalog.text;
 BEGIN
     IF next_size IS NOT NULL THEN
         held := highwater.lease_range(sequence_name, next_size);
         used := 0;
+        -- A replica cannot lease, so every range is younger than the promotion.
+        ignored := pg_catalog.set_config('highwater.last_id_is_corrupt', highwater.is_corrupt('highwater.last_id')::pg_catalog.text, false);
     END IF;
     held.used := used OPERATOR(pg_catalog.+) 1;
     held.lost_calls := lost_calls;
     ignored := pg_catalog.set_config(parameter, held::pg_catalog.text, false);
     ignored := pg_catalog.set_config('highwater.kept_calls', kept_calls::pg_catalog.text, false);
-    RETURN highwater.as_lastval(held.first_id OPERATOR(pg_catalog.+) (used OPERATOR(pg_catalog.*) held.increment));
+    id := held.first_id OPERATOR(pg_catalog.+) (used OPERATOR(pg_catalog.*) held.increment);
+    RETURN CASE
+        WHEN pg_catalog.current_setting('highwater.last_id_is_corrupt', true) OPERATOR(pg_catalog.=) 'true' THEN highwater.as_lastval(id)
+        WHEN pg_catalog.nextval('highwater.last_id') IS NOT NULL THEN pg_catalog.setval('highwater.last_id', id)
+    END;
 END $$;
 
 ----------------------------------------------------------------------------------------------------
@@ -891,7 +915,7 @@ END $$;
 -- withhold these privileges by default, and pg_dump needs SELECT.
 GRANT USAGE ON SCHEMA highwater TO PUBLIC;
 GRANT USAGE, SELECT ON SEQUENCE highwater.calls TO PUBLIC;
-GRANT USAGE, SELECT, UPDATE ON SEQUENCE highwater.last_id TO PUBLIC;
+GRANT USAGE, SELECT, UPDATE ON SEQUENCE highwater.last_id, highwater.logged_id TO PUBLIC;
 GRANT SELECT ON SEQUENCE highwater.discards, highwater.node, highwater.dialed_ms, highwater.failing_since_ms,
     highwater.failed_ms, highwater.gave_up_ms, highwater.cause TO PUBLIC;
 GRANT EXECUTE ON ALL ROUTINES IN SCHEMA highwater TO PUBLIC;

@@ -20,6 +20,7 @@ pub(super) fn install() -> String {
     let keys = literal(KEYS);
     format!(
         "SELECT pg_advisory_xact_lock(hashtextextended('highwater install', 0));
+         SET LOCAL highwater.converting = on;
          {FUNCTION}\n{rules}\n{CONVERT}
          CREATE OR REPLACE FUNCTION highwater.keys(oid[]) RETURNS SETOF jsonb
          LANGUAGE sql STABLE SET search_path FROM CURRENT SET jit = off AS {keys};

@@ -384,11 +384,35 @@ class Upgrade(IdCase):
 
         self.assert_distinct(self.ids)
 
-    def test_script_replaces_a_sequence_that_a_promotion_has_corrupted(self):
-        file = self.server.home / "data" / value(self.admin, "SELECT pg_relation_filepath('highwater.last_id')")
+    def corrupt(self, *sequences):
+        """Zeroes the sequences, as a promotion does in some releases of PostgreSQL."""
+        paths = [value(self.admin, f"SELECT pg_relation_filepath('highwater.{name}')") for name in sequences]
         self.server.stop()
-        file.write_bytes(bytes(file.stat().st_size))
+        for path in paths:
+            file = self.server.home / "data" / path
+            file.write_bytes(bytes(file.stat().st_size))
         self.server.start()
+
+    def test_corrupt_last_id_fails_no_insert_and_the_script_repairs_the_dump(self):
+        install(self.server, self.database)
+        self.corrupt("last_id")
+        with connect(self.writers[0]) as app:
+            for reset in ["ROLLBACK", "COMMIT; RESET ALL", "COMMIT"]:
+                app.execute("BEGIN")
+                self.ids += insert(app, 100)
+                self.assertEqual(value(app, "SELECT lastval()"), self.ids[-1])
+                app.execute(reset)
+
+        with Load(self.writers, self.ids) as load:
+            load.wait_for_ids(500)
+            install(self.server, self.database)
+            load.wait_for_ids(500)
+
+        self.assert_distinct(self.ids)
+        self.assertIn("setval('highwater.last_id'", run(programs() / "pg_dump", self.address))
+
+    def test_script_replaces_the_sequences_that_a_promotion_has_corrupted(self):
+        self.corrupt("calls", "last_id")
         with connect(self.writers[0]) as app:
             with self.assertRaisesRegex(errors.InternalError_, "bad magic number"):
                 insert(app)

@@ -314,6 +314,27 @@ class Setups(Conversion):
 
         self.assert_shared(shard.insert())
 
+    def test_default_that_wraps_the_stand_in_continues_after_the_advised_import(self):
+        shard = self.shard_with_stand_in()
+        name = f"{self.table}_invoices"
+        shard.run(f"CREATE TABLE invoices (id text DEFAULT 'INV-' || highwater.next_id('{name}'))")
+        self.assertEqual(shard.insert("invoices"), "INV-1")
+        self.assertIn("import each sequence", self.cluster.postgres("convert", shard, "--dry-run"))
+
+        marks = self.directory() / "marks.csv"
+        marks.write_text(f"sequence,at_least\n{name},1\n")
+        self.cluster.cli("sequence", "import", marks)
+        self.convert(shard)
+
+        self.assertEqual(shard.insert("invoices"), "INV-2")
+
+    def test_shard_gets_no_unlogged_sequence(self):
+        shard = self.shard()
+
+        self.convert(shard)
+
+        self.assertEqual(shard.value("SELECT count(*) FROM pg_class WHERE relpersistence = 'u'"), 0)
+
     def test_check_does_not_blame_the_cluster_for_ids_of_the_stand_in(self):
         shard = self.shard_with_stand_in()
         shard.insert()

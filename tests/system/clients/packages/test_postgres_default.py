@@ -68,6 +68,15 @@ class Ranges(Shard):
         self.assertLess(leases, 1_000)
         self.assertLess(self.cluster.mark(self.name), 60_000)
 
+    def test_ids_write_no_wal(self):
+        self.create()
+        take(self.app, self.name)
+        query = f"SELECT highwater.next_id('{self.name}') FROM generate_series(1, 5000)"
+
+        plan = value(self.app, f"EXPLAIN (ANALYZE, WAL, FORMAT JSON) {query}")[0]["Plan"]
+
+        self.assertLess(plan["WAL Records"], 50)  # Any query may prune a page of the catalog.
+
     def test_open_connection_follows_an_advance(self):
         self.create()
         highest = take(self.app, self.name, 5_000)[-1]
