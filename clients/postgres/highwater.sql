@@ -176,14 +176,6 @@ EXCEPTION WHEN internal_error THEN
     RETURN true;
 END $$;
 
--- Release 0.6.0 created both of these as UNLOGGED.
-IF highwater.is_corrupt(to_regclass('highwater.calls')) THEN
-    DROP SEQUENCE highwater.calls;
-END IF;
-IF highwater.is_corrupt(to_regclass('highwater.last_id')) THEN
-    DROP SEQUENCE highwater.last_id;
-END IF;
-
 -- Replaces logged_id in this part, which would otherwise write 2 WAL records for every id. A corrupt
 -- sequence fails pg_dump, so `highwater postgres convert`, which creates buffers, avoids that risk.
 IF current_setting('highwater.converting', true) = 'on' THEN
@@ -195,6 +187,35 @@ END IF;
 -- Numbers the calls. The cache gives each connection consecutive numbers. The jump at the end of a
 -- cache looks like a rollback, which only skips ids.
 CREATE SEQUENCE IF NOT EXISTS highwater.calls CACHE 1000000;
+
+-- Replaces a corrupt sequence with a logged one, which the next promotion cannot corrupt. Release 0.6.0
+-- also created `calls` as UNLOGGED. Inserts queue behind a waiting DROP, so each attempt is short.
+CREATE OR REPLACE PROCEDURE highwater.repair_sequences()
+LANGUAGE plpgsql SET search_path FROM CURRENT SET lock_timeout = '100ms' AS $$
+DECLARE
+    attempts_max CONSTANT integer := 60;
+BEGIN
+    FOR attempt IN 1..attempts_max LOOP
+        BEGIN
+            IF highwater.is_corrupt(to_regclass('highwater.calls')) THEN
+                DROP SEQUENCE highwater.calls;
+                CREATE SEQUENCE highwater.calls CACHE 1000000;
+                GRANT USAGE, SELECT ON SEQUENCE highwater.calls TO PUBLIC;
+            END IF;
+            IF highwater.is_corrupt(to_regclass('highwater.last_id')) THEN
+                DROP SEQUENCE highwater.last_id;
+                CREATE SEQUENCE highwater.last_id MINVALUE 0 CYCLE;
+                GRANT USAGE, SELECT, UPDATE ON SEQUENCE highwater.last_id TO PUBLIC;
+            END IF;
+            RETURN;
+        EXCEPTION WHEN lock_not_available THEN
+            PERFORM pg_sleep(0.5);
+        END;
+    END LOOP;
+    RAISE lock_not_available USING MESSAGE = 'cannot replace a corrupt sequence, because a transaction uses it',
+        HINT = 'End the long transactions that have taken an id, and try again.';
+END $$;
+CALL highwater.repair_sequences();
 
 -- Leases a range of at most `size` ids. A retry leaves at most a gap.
 CREATE OR REPLACE FUNCTION highwater.lease_range(sequence_name text, size bigint)

@@ -8,6 +8,7 @@ use highwater_client::Client;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::SequenceStatusBody;
 use serde::Serialize;
+use tokio_postgres::error::SqlState;
 
 use super::buffer::{Buffer, Mode};
 use super::error::{Error, Finding};
@@ -202,6 +203,7 @@ async fn probe(
     cluster: &str,
 ) -> Result<Vec<Finding>, Error> {
     let shard = transaction.shard();
+    require_intact(transaction).await?;
     let mut warnings = Vec::new();
     if !shard.setup.has_routines {
         // The scripts have converted this shard. The rollback removes the routines again.
@@ -223,6 +225,20 @@ async fn probe(
     );
     tables.verify(transaction).await?;
     Ok(warnings)
+}
+
+/// Fails if the promotion of a replica has corrupted one of the function's unlogged sequences.
+async fn require_intact(transaction: Transaction<'_>) -> Result<(), Error> {
+    let query = "SELECT pg_sequence_last_value(oid) FROM pg_class
+        WHERE relnamespace = to_regnamespace('highwater') AND relkind = 'S' AND relpersistence = 'u'";
+    match transaction.execute(query).await {
+        Err(Error::Sql { message, state, .. }) if state == Some(SqlState::INTERNAL_ERROR) => {
+            let what = format!("a sequence in the schema highwater is corrupt: {message}");
+            let finding = Finding::new(what, CONVERT_HINT).on(transaction.shard());
+            Err(Error::Problems(vec![finding]))
+        }
+        result => result,
+    }
 }
 
 /// Fails unless the sequence can supply these keys.

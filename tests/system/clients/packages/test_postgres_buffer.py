@@ -1,6 +1,7 @@
 """Tests the buffers of clients/postgres/highwater.sql while the cluster is healthy."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
 from buffers import MAX_AGE, PHOTOS, SEQUENCE, ConvertedShard, IdCase, Load, connect, insert, start_server
@@ -393,7 +394,7 @@ class Upgrade(IdCase):
             file.write_bytes(bytes(file.stat().st_size))
         self.server.start()
 
-    def test_corrupt_last_id_fails_no_insert_and_the_script_repairs_the_dump(self):
+    def test_corrupt_last_id_fails_no_insert_and_the_procedure_repairs_the_dump(self):
         install(self.server, self.database)
         self.corrupt("last_id")
         with connect(self.writers[0]) as app:
@@ -403,13 +404,30 @@ class Upgrade(IdCase):
                 self.assertEqual(value(app, "SELECT lastval()"), self.ids[-1])
                 app.execute(reset)
 
-        with Load(self.writers, self.ids) as load:
-            load.wait_for_ids(500)
-            install(self.server, self.database)
-            load.wait_for_ids(500)
+        with connect(self.address) as owner, ThreadPoolExecutor() as pool, connect(self.writers[0]) as slow:
+            slow.execute("BEGIN")
+            self.ids += insert(slow)
+            repair = pool.submit(owner.execute, "CALL highwater.repair_sequences()")
+            wait_until(lambda: self.server.run("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+            with Load(self.writers, self.ids) as load:
+                load.wait_for_ids(100)
+                slow.execute("COMMIT")
+                repair.result()
+                load.wait_for_ids(100)
 
         self.assert_distinct(self.ids)
         self.assertIn("setval('highwater.last_id'", run(programs() / "pg_dump", self.address))
+
+    def test_check_reports_a_corrupt_sequence_until_convert_has_run(self):
+        self.cluster.postgres("check", self.address)
+        self.corrupt("calls", "last_id")
+
+        self.assertRegex(self.cluster.postgres("check", self.address, code=10), "(?s)is corrupt.*postgres convert")
+
+        self.cluster.convert(self.address)
+        self.cluster.postgres("check", self.address)
+        with connect(self.writers[0]) as app:
+            self.assert_distinct(insert(app, 100))
 
     def test_script_replaces_the_sequences_that_a_promotion_has_corrupted(self):
         self.corrupt("calls", "last_id")
