@@ -2,9 +2,8 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 
 use super::{Offer, Peer, PeerFuture};
@@ -15,9 +14,6 @@ use crate::process::{self, Server, User};
 use crate::report::data::{PIPELINE, Subject};
 
 const KEY: &str = "counter";
-/// The pause after the replicas are online. Each still rewrites its append-only file, and reports
-/// its offsets only once per second.
-const REPLICA_SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Keys created per pipeline.
 const CREATE_BATCH: usize = 1000;
 /// Waits until the primary and 1 replica have fsynced the connection's writes. It must not directly
@@ -70,6 +66,26 @@ impl Redis {
     }
 }
 
+/// Returns whether both replicas fsync a write within 1 second. A new replica does so only after it
+/// has rewritten its append-only file.
+async fn both_replicas_fsync(primary: SocketAddr) -> std::io::Result<bool> {
+    let mut stream = BufReader::new(TcpStream::connect(primary).await?);
+    let mut replies = String::new();
+    for (command, lines) in [
+        ("SET ready 1\r\n", 1),
+        ("WAITAOF 1 2 1000\r\n", WAITAOF_LINES),
+    ] {
+        stream.write_all(command.as_bytes()).await?;
+        for _ in 0..lines {
+            stream.read_line(&mut replies).await?;
+            if replies.contains('-') {
+                return Err(std::io::Error::other(replies));
+            }
+        }
+    }
+    Ok(replies == "+OK\r\n*2\r\n:1\r\n:2\r\n")
+}
+
 impl Peer for Redis {
     fn nodes(&self) -> usize {
         match self.durability {
@@ -108,11 +124,13 @@ impl Peer for Redis {
                 Ok(mut counter) => counter.send_request(&mut Vec::new()).await.is_ok(),
                 Err(_not_yet) => false,
             };
-            for server in servers {
+            for server in &mut *servers {
                 server.wait_until_ready(counts).await?;
             }
-            if let Durability::Replicated = self.durability {
-                tokio::time::sleep(REPLICA_SETTLE_TIME).await;
+            if let (Durability::Replicated, [primary, ..]) = (self.durability, servers) {
+                let address = self.address;
+                let fsync = async || both_replicas_fsync(address).await.unwrap_or(false);
+                primary.wait_until_ready(fsync).await?;
             }
             Ok(())
         })
