@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use serde_json::Value;
-
 use crate::error::BenchError;
 use crate::report::data::Run;
 use crate::report::{headlines, plot, scale, tables};
@@ -11,8 +9,6 @@ use crate::report::{headlines, plot, scale, tables};
 /// The markers around the generated part of a page.
 const BEGIN: &str = "<!-- generated from benchmarks.json: begin -->\n";
 const END: &str = "<!-- generated from benchmarks.json: end -->\n";
-/// Parts in the data file of release 0.6.0 that repeat loads of the `load` part. They are ignored.
-const RETIRED_PARTS: [&str; 2] = ["configurations", "protocols"];
 
 /// Replaces the parts of `run` in the data file and keeps the others. Then regenerates the pages
 /// and the plot.
@@ -59,11 +55,7 @@ pub(crate) fn regenerate(docs: &Path) -> Result<(), BenchError> {
 /// Reads the data file. Fails if any part is invalid, because a run would otherwise overwrite the
 /// file without that part.
 fn read_data(path: &Path) -> Result<Run, BenchError> {
-    let mut data: Value = serde_json::from_str(&read(path)?).map_err(BenchError::data(path))?;
-    if let Some(Value::Object(parts)) = data.get_mut("parts") {
-        parts.retain(|name, _| !RETIRED_PARTS.contains(&name.as_str()));
-    }
-    serde_json::from_value(data).map_err(BenchError::data(path))
+    serde_json::from_str(&read(path)?).map_err(BenchError::data(path))
 }
 
 fn read(path: &Path) -> Result<String, BenchError> {

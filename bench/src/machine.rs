@@ -34,7 +34,7 @@ pub(crate) fn about(plan: &Plan, directory: &Path) -> Result<About, BenchError> 
         rounds: plan.rounds,
         warm_ms: plan.warm_ms,
         measured_ms: plan.measured_ms(),
-        headline_secs: Some(plan.headline().as_secs_f64()),
+        headline_secs: plan.headline().as_secs_f64(),
     })
 }
 

@@ -43,17 +43,12 @@ fn libraries(results: &Results) -> String {
         }
     }
     let seconds = results.about.seconds(CALLER_FACTOR);
-    let longer = results
-        .about
-        .headline_secs
-        .map_or_else(String::new, |seconds| {
-            format!(", or {seconds} s for the Rust and Python buffers")
-        });
+    let longer = results.about.headline_secs;
     let caption = format!(
         "One caller takes one id at a time from a [client library](../guide/clients.md), including the time for\n\
         refills. It is compared with a caller in the same language that sends one `INCR` per id to a Redis\n\
         server on loopback, which neither fsyncs each increment nor replicates it.\n\
-        A measurement lasts {seconds} s{longer}."
+        A measurement lasts {seconds} s, or {longer} s for the Rust and Python buffers."
     );
     captioned(&caption, &rows)
 }

@@ -108,8 +108,8 @@ pub(crate) struct About {
     pub(crate) rounds: u32,
     pub(crate) warm_ms: u64,
     pub(crate) measured_ms: u64,
-    /// The duration of the headline loads, if they are longer than the others.
-    pub(crate) headline_secs: Option<f64>,
+    /// The duration of the headline loads.
+    pub(crate) headline_secs: f64,
 }
 
 impl About {

@@ -32,8 +32,7 @@ pub(super) fn comparison(results: &Results) -> String {
             }
         }
     }
-    let about = &results.about;
-    let seconds = about.headline_secs.unwrap_or(about.seconds(1));
+    let seconds = results.about.headline_secs;
     captioned(
         &format!("These loads last {seconds} s in each round."),
         &rows,

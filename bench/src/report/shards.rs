@@ -106,17 +106,12 @@ pub(super) fn shards(results: &Results) -> String {
         }
     }
     let seconds = results.about.seconds(LOAD_FACTOR);
-    let others = results
-        .about
-        .headline_secs
-        .map_or_else(String::new, |seconds| {
-            format!(" The other rows run for {seconds} s.")
-        });
+    let others = results.about.headline_secs;
     let caption = format!(
         "Two PostgreSQL tables have a `bigserial` primary key and one text column. One is [converted](../guide/shards.md) with the default\n\
         reserve, and leases over TLS. Only an insert that refills the buffer waits for a node.\n\n\
         The first two rows run at {QUIET_RATE} inserts per second, and exclude the time to connect. The last row saturates each table\n\
-        for {seconds} s.{others}"
+        for {seconds} s. The other rows run for {others} s."
     );
     captioned(&caption, &rows)
 }
