@@ -60,7 +60,7 @@ pub(super) fn failovers(results: &Results) -> String {
         election, and etcd a random 1,000 to 2,000 ms.".to_owned();
     if outage(results, Failure::Silence, Subject::EtcdTuned).is_some() {
         caption.push_str(
-            "\nWith Highwater's timeouts, etcd runs with `--heartbeat-interval=40 --election-timeout=240`. It still\n\
+            "\nThe row with Highwater's timeouts runs `etcd --heartbeat-interval=40 --election-timeout=240`. It still\n\
             waits a random 1 to 2 timeouts, whereas Highwater's followers start in a fixed order, a few ms apart.",
         );
     }
