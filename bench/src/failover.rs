@@ -193,12 +193,15 @@ async fn wait_for_grant(workers: &mut Workers) {
 }
 
 /// Returns the time from the leader's loss to the first response to a request sent after it, and
-/// the longest gap between two responses. Both are in milliseconds. Returns `None` if there is no
-/// such response.
+/// the longest time after the loss without a response. Both are in milliseconds. Returns `None` if
+/// there is no such response.
 fn failover_times(received: &[Received], lost_ns: u64) -> Option<(f64, f64)> {
     let later = received.iter().filter(|grant| lost_ns < grant.sent_ns);
     let next_ns = later.map(|grant| grant.received_ns).min()?;
     let mut responses: Vec<u64> = received.iter().map(|grant| grant.received_ns).collect();
+    // A pause that began earlier has another cause, so only its remainder counts.
+    responses.retain(|received_ns| lost_ns < *received_ns);
+    responses.push(lost_ns);
     responses.sort_unstable();
     let gaps = responses
         .windows(2)
@@ -211,15 +214,26 @@ fn failover_times(received: &[Received], lost_ns: u64) -> Option<(f64, f64)> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn request_in_flight_at_leader_loss_is_not_the_next_grant() {
-        let grant = |sent_ms: u64, received_ms: u64| Received {
+    fn grant(sent_ms: u64, received_ms: u64) -> Received {
+        Received {
             sequence: 0,
             first: received_ms,
             last: received_ms,
             sent_ns: sent_ms * 1_000_000,
             received_ns: received_ms * 1_000_000,
-        };
+        }
+    }
+
+    #[test]
+    fn pause_before_the_leader_is_lost_does_not_count() {
+        let received = [grant(1, 2), grant(2, 242), grant(242, 245), grant(251, 255)];
+
+        assert_eq!(failover_times(&received, 250_000_000), Some((5.0, 5.0)));
+        assert_eq!(failover_times(&received, 230_000_000), Some((15.0, 12.0)));
+    }
+
+    #[test]
+    fn request_in_flight_at_leader_loss_is_not_the_next_grant() {
         let received = [grant(1, 2), grant(9, 11), grant(12, 300), grant(300, 301)];
 
         assert_eq!(failover_times(&received, 10_000_000), Some((290.0, 289.0)));
