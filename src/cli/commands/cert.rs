@@ -189,8 +189,14 @@ impl OutputArgs {
     }
 }
 
+/// Generates a P-256 key. A handshake with rcgen's default, P-384, takes several times as much CPU
+/// time.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 fn authority(args: &CaArgs) -> Result<PemPair, CliError> {
-    let key = KeyPair::generate().map_err(|error| args.place.generation_error(error))?;
+    let key = generate_key().map_err(|error| args.place.generation_error(error))?;
     let certificate = with_validity(ca_params(&key), args.days);
     let certificate = certificate
         .self_signed(&key)
@@ -250,7 +256,7 @@ fn node(args: &NodeArgs) -> Result<PemPair, CliError> {
         .distinguished_name
         .push(DnType::CommonName, args.name());
     params.use_authority_key_identifier_extension = true;
-    let key = KeyPair::generate().map_err(|error| args.place.generation_error(error))?;
+    let key = generate_key().map_err(|error| args.place.generation_error(error))?;
     let generated = params
         .signed_by(&key, &issuer)
         .map_err(|error| args.place.generation_error(error))?;
@@ -271,4 +277,39 @@ fn with_validity(mut params: CertificateParams, days: i64) -> CertificateParams 
     params.not_before = now - BACKDATE;
     params.not_after = now + Duration::days(days);
     params
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Releases up to 0.7.0 generated CAs with P-384 keys.
+    #[test]
+    fn p384_ca_issues_a_certificate_with_a_p256_key() {
+        let directory = tempfile::tempdir().unwrap();
+        let ca_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+        let ca = with_validity(ca_params(&ca_key), CA_DAYS).self_signed(&ca_key);
+        for (name, text) in [
+            ("ca.crt", ca.unwrap().pem()),
+            ("ca.key", ca_key.serialize_pem()),
+        ] {
+            let path = directory.path().join(name);
+            atomic_file::write(directory.path(), &path, 0o600, text.as_bytes()).unwrap();
+        }
+        let args = NodeArgs {
+            hosts: vec!["127.0.0.1".to_owned()],
+            name: None,
+            days: NODE_DAYS,
+            place: OutputArgs {
+                dir: directory.path().to_owned(),
+                force: false,
+            },
+        };
+
+        // This fails unless the CA's certificate verifies the new one.
+        let issued = node(&args).unwrap();
+
+        let key = KeyPair::from_pem(&issued.key).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
 }

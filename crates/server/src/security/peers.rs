@@ -158,9 +158,12 @@ impl Source for SecretFile {
 /// it.
 #[expect(clippy::expect_used, reason = "the inputs are constants")]
 fn placeholder_certificate() -> Arc<SingleCertAndKey> {
-    let generated = rcgen::generate_simple_self_signed(["highwater".to_owned()]);
-    let rcgen::CertifiedKey { cert, signing_key } =
-        generated.expect("the constant is a valid name");
+    // A handshake with rcgen's default, P-384, takes several times as much CPU time.
+    let signing_key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256);
+    let signing_key = signing_key.expect("ring supports P-256");
+    let params = rcgen::CertificateParams::new(["highwater".to_owned()]);
+    let cert = params.and_then(|params| params.self_signed(&signing_key));
+    let cert = cert.expect("the constant is a valid name");
     let key = PrivateKeyDer::Pkcs8(signing_key.serialize_der().into());
     let chain = vec![cert.der().clone()];
     let resolver = CertifiedKey::from_der(chain, key, &trust::provider());
