@@ -34,7 +34,7 @@ use highwater_common::sync::IgnorePoison as _;
 use openraft::entry::RaftEntry as _;
 use openraft::raft::AppendEntriesRequest;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::handle::{Leader, RaftHandle};
 use super::peer::comparison::{self, Comparer};
@@ -232,16 +232,14 @@ impl HistoryCheck {
         let peers = self.handle.peers();
         let socket = handshake::connect(address, peers.limits()).await?;
         let at = socket.peer;
-        let deadline = Instant::now() + peers.limits().handshake * 2;
+        let within = peers.limits().handshake * 2;
         // A stall of this node's disk must not count toward the vacancy of the peer's address.
         let stalled = |_elapsed| PeerRefusal::Starting;
-        let own = timeout_at(deadline, self.commit_point())
-            .await
-            .map_err(stalled)?;
-        let request = comparison::request(socket, peers.peer_auth(), address, hello, own);
-        let reply = timeout_at(deadline, request).await;
-        let reply = reply.map_err(|_elapsed| HandshakeError::TimedOut)??;
-        let verdict = timeout_at(deadline, self.assess(peer, reply.commit_point)).await;
+        let own = timeout(within, self.commit_point()).await;
+        let own = own.map_err(stalled)?;
+        let request = comparison::request(socket, peers.peer_auth(), address, hello, own, within);
+        let reply = request.await?;
+        let verdict = timeout(within, self.assess(peer, reply.commit_point)).await;
         let verdict = verdict.map_err(stalled)?;
         // A single rolled-back node must not stop the others, so `Outgrown` takes precedence.
         match (verdict, reply.verdict) {

@@ -10,6 +10,7 @@ mod error;
 mod files;
 #[cfg(any(fuzzing, test))]
 pub(crate) mod fuzzing;
+mod handshake_timeouts;
 mod handshakes;
 mod peer_auth;
 mod peers;

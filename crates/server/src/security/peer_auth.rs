@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf, join, split};
 use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use super::handshake_timeouts::HandshakeTimeouts;
 use super::peers::PeerTls;
 use super::secret::{PROOF_BYTES, Side};
 use crate::host::Socket;
@@ -36,6 +37,7 @@ const ACCEPTED: u8 = 1;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerAuth {
     latest: Option<watch::Receiver<Arc<PeerTls>>>,
+    timeouts: HandshakeTimeouts,
 }
 
 /// The reason why peer authentication failed.
@@ -78,7 +80,13 @@ impl PeerAuth {
     pub(super) fn new(latest: watch::Receiver<Arc<PeerTls>>) -> Self {
         Self {
             latest: Some(latest),
+            timeouts: HandshakeTimeouts::for_tls(),
         }
+    }
+
+    /// Returns the timeouts of the handshakes that include this authentication.
+    pub(crate) fn timeouts(&self) -> &HandshakeTimeouts {
+        &self.timeouts
     }
 
     fn latest(&self) -> Option<Arc<PeerTls>> {

@@ -3,6 +3,8 @@
 //! `consensus::history` decides the result. Releases 0.1.0 and 0.2.0 cannot decode the request and
 //! close the connection, so the dialer connects to them without a comparison.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 
 use super::handshake::{self, HandshakeError};
@@ -34,9 +36,10 @@ pub(crate) async fn request(
     address: &Address,
     hello: PeerHello,
     own: CommitPoint,
+    within: Duration,
 ) -> Result<Comparison, HandshakeError> {
     let hello = Hello::Compare(hello, own);
-    let (_, reply) = handshake::exchange_hello(socket, peer_auth, address, &hello).await?;
+    let (_, reply) = handshake::exchange_hello(socket, peer_auth, address, &hello, within).await?;
     match reply {
         HelloReply::Compared(comparison) => Ok(comparison),
         HelloReply::Refused(refusal) => Err(refusal.into()),

@@ -38,7 +38,8 @@ pub(super) type FrameWriter = FramedWrite<Box<dyn WriteStream>, LengthDelimitedC
 pub(crate) struct Limits {
     /// Timeout for opening a TCP connection.
     pub(crate) connect: Duration,
-    /// Timeout for authentication and the handshake, which take up to 4 round trips.
+    /// Timeout for authentication and the handshake, which take up to 4 round trips. With TLS, it
+    /// grows from this value.
     pub(crate) handshake: Duration,
     /// Idle time after which the peer is pinged.
     pub(crate) ping: Duration,

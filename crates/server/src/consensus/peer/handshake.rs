@@ -5,10 +5,11 @@
 //! anything is decoded. Only this prefix has the same layout in every version.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::Serialize;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::frame::{Connection, Limits};
 use super::messages::{
@@ -74,14 +75,16 @@ pub(crate) async fn connect(address: &Address, limits: Limits) -> Result<Socket,
     socket.map_err(HandshakeError::Unreachable)
 }
 
-/// Connects to a peer and completes the handshake.
+/// Connects to a peer and completes the handshake. The test sets its own timeout.
+#[cfg(test)]
 pub(crate) async fn dial(
     peer_auth: &PeerAuth,
     address: &Address,
     hello: PeerHello,
 ) -> Result<Connection, HandshakeError> {
     let socket = Socket::connect(address).await?;
-    let (connection, _boot_info) = greet(socket, peer_auth, address, hello).await?;
+    let within = Duration::from_secs(3_600);
+    let (connection, _boot_info) = greet(socket, peer_auth, address, hello, within).await?;
     Ok(connection)
 }
 
@@ -91,9 +94,10 @@ pub(super) async fn greet(
     peer_auth: &PeerAuth,
     address: &Address,
     hello: PeerHello,
+    within: Duration,
 ) -> Result<(Connection, BootInfo), HandshakeError> {
-    let (connection, reply) =
-        exchange_hello(socket, peer_auth, address, &Hello::Peer(hello)).await?;
+    let hello = Hello::Peer(hello);
+    let (connection, reply) = exchange_hello(socket, peer_auth, address, &hello, within).await?;
     match reply {
         HelloReply::Accepted(boot_info) => Ok((connection.admit(), boot_info)),
         HelloReply::Refused(refusal) => Err(refusal.into()),
@@ -101,8 +105,25 @@ pub(super) async fn greet(
     }
 }
 
-/// Authenticates, sends `hello` and reads the reply.
+/// Authenticates, sends `hello` and reads the reply. The timeout is `within`, or longer if TLS
+/// handshakes with this peer have timed out.
 pub(super) async fn exchange_hello(
+    socket: Socket,
+    peer_auth: &PeerAuth,
+    address: &Address,
+    hello: &Hello,
+    within: Duration,
+) -> Result<(Connection, HelloReply), HandshakeError> {
+    let timeouts = peer_auth.timeouts();
+    let started = Instant::now();
+    let exchange = send_and_receive(socket, peer_auth, address, hello);
+    let exchanged = timeouts.run(hello.recipient(), within, exchange).await;
+    let exchanged = exchanged.ok_or(HandshakeError::TimedOut)??;
+    timeouts.record(hello.recipient(), started.elapsed());
+    Ok(exchanged)
+}
+
+async fn send_and_receive(
     socket: Socket,
     peer_auth: &PeerAuth,
     address: &Address,

@@ -266,10 +266,9 @@ impl Reconnector {
             ComparisonOutcome::NotRequested
         };
         let socket = handshake::connect(&self.address, self.limits).await?;
-        let greeted = handshake::greet(socket, &self.peer_auth, &self.address, self.hello);
-        let (connection, boot_info) = timeout(self.limits.handshake, greeted)
-            .await
-            .map_err(|_elapsed| HandshakeError::TimedOut)??;
+        let within = self.limits.handshake;
+        let greeted = handshake::greet(socket, &self.peer_auth, &self.address, self.hello, within);
+        let (connection, boot_info) = greeted.await?;
         let peer = self.hello.to.node;
         self.checks.rejections.record_acceptance(peer);
         if !self.is_permanent() {

@@ -40,7 +40,7 @@ use crate::telemetry::audit::{Audit, Event};
 use crate::types::NodeId;
 
 /// Maximum number of unfinished handshakes. A new one evicts the oldest. A handshake also times out
-/// after 8 election timeouts (at least 1 s).
+/// after 8 election timeouts (at least 1 s, or 8 s with TLS).
 /// Tests: `idle_connections_do_not_block_peers`, `incomplete_handshake_times_out`.
 pub(crate) const HANDSHAKES_MAX: usize = 64;
 /// Pause after a failed accept. Errors such as too many open files clear on their own, but not
@@ -118,7 +118,11 @@ impl<S: PeerService> PeerAcceptor<S> {
     async fn admit(self, socket: Socket, handshake: CancellationToken) {
         let result = {
             let _done = handshake.clone().drop_guard();
-            let result = timeout(self.limits.handshake, self.run_handshake(socket));
+            let timeouts = self.listener.peer_auth.timeouts();
+            let result = timeout(
+                timeouts.incoming(self.limits.handshake),
+                self.run_handshake(socket),
+            );
             handshake.run_until_cancelled(result).await
         };
         let Some(result) = result else {
@@ -143,6 +147,7 @@ impl<S: PeerService> PeerAcceptor<S> {
         &self,
         socket: Socket,
     ) -> Result<Option<AcceptedPeer<S>>, HandshakeError> {
+        let started = Instant::now();
         let from = socket.peer.ip();
         let socket = self.listener.peer_auth.accept(socket).await;
         let socket = socket.inspect_err(|error| match error {
@@ -165,6 +170,8 @@ impl<S: PeerService> PeerAcceptor<S> {
             }
             Err(error) => return Err(error),
         };
+        let timeouts = self.listener.peer_auth.timeouts();
+        timeouts.record(hello.sender(), started.elapsed());
         let reply = match hello {
             Hello::Probe(probe) => self.reply_to_probe(&probe),
             Hello::Compare(hello, other) => match self.check_identity(&hello) {

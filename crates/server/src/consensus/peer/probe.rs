@@ -42,15 +42,10 @@ pub(crate) async fn probe(
     within: Duration,
 ) -> Result<ProbeReply, ProbeError> {
     let hello = Hello::Probe(probe);
-    let exchange = async {
-        let socket = Socket::connect(peer).await?;
-        handshake::exchange_hello(socket, peer_auth, peer, &hello).await
-    };
-    let Ok(result) = timeout(within, exchange).await else {
-        return Err(ProbeError::TimedOut {
-            peer: peer.clone(),
-            within,
-        });
+    let result = match timeout(within, Socket::connect(peer)).await {
+        Ok(Ok(socket)) => handshake::exchange_hello(socket, peer_auth, peer, &hello, within).await,
+        Ok(Err(error)) => Err(error.into()),
+        Err(_elapsed) => Err(HandshakeError::TimedOut),
     };
     let refused = |error: HandshakeError| ProbeError::Refused {
         peer: peer.clone(),
@@ -64,6 +59,10 @@ pub(crate) async fn probe(
         Ok((_, HelloReply::Probed(reply))) => Ok(reply),
         Ok((_, HelloReply::Refused(refusal))) => Err(refused(refusal.into())),
         Ok(_) => Err(refused(HandshakeError::Unexpected)),
+        Err(HandshakeError::TimedOut) => Err(ProbeError::TimedOut {
+            peer: peer.clone(),
+            within,
+        }),
         Err(error) => Err(refused(error)),
     }
 }

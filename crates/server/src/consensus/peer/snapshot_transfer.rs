@@ -21,7 +21,7 @@ use tracing::{info, warn};
 
 use super::frame::{Connection, FRAME_BYTES_MAX, FrameReader, FrameWriter, Limits};
 use super::handler::{PeerService, Snapshot};
-use super::handshake::{self, HandshakeError};
+use super::handshake;
 use super::messages::{PeerHello, PeerIdentity};
 use crate::codec;
 use crate::formats::{LogIdFormat, StoredMembershipFormat, VoteFormat};
@@ -94,15 +94,16 @@ pub(super) async fn send(
         }
         Err(error) => return Err(read_error(&error)),
     };
+    let dialed = async {
+        let socket = handshake::connect(address, limits).await?;
+        handshake::greet(socket, peer_auth, address, hello, limits.handshake).await
+    };
+    let dialed = dialed.await;
+    let (connection, _boot_info) =
+        dialed.map_err(|error| StreamingError::from(Unreachable::new(&error)))?;
     let Connection {
         reader, mut writer, ..
-    } = timeout(
-        limits.connect + limits.handshake,
-        handshake::dial(peer_auth, address, hello),
-    )
-    .await
-    .unwrap_or(Err(HandshakeError::TimedOut))
-    .map_err(|error| StreamingError::from(Unreachable::new(&error)))?;
+    } = connection;
     let _transfer = snapshot.snapshot.transfer();
     let header = SnapshotHeader::new(vote, &snapshot);
     let reply = pin!(read_reply(reader));

@@ -1,6 +1,11 @@
 //! Tests of a secured peer port: unauthenticated clients are rejected and never reach Raft.
 
+use tokio::net::TcpStream;
+
 use super::*;
+use crate::consensus::peer::frame::Limits;
+use crate::consensus::peer::messages::Probe;
+use crate::consensus::peer::probe::{ProbeError, probe};
 use crate::security::testing::secret_peer_auth;
 
 pub(super) async fn start(peer_auth: &PeerAuth) -> Node {
@@ -40,6 +45,45 @@ async fn client_without_the_secret_is_rejected_despite_a_valid_identity() {
     }
 
     assert_healthy(&node, &ours).await;
+}
+
+/// Forwards connections to `to`, each after a delay, as if the node there were short of CPU.
+async fn slow_relay(to: SocketAddr, delay: Duration) -> SocketAddr {
+    let (socket, address) = free_socket().await;
+    tokio::spawn(async move {
+        loop {
+            let (mut caller, _) = socket.accept().await.unwrap();
+            tokio::spawn(async move {
+                let mut node = TcpStream::connect(to).await.unwrap();
+                tokio::time::sleep(delay).await;
+                drop(tokio::io::copy_bidirectional(&mut caller, &mut node).await);
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn tls_handshake_that_exceeds_the_first_timeout_succeeds_on_a_later_attempt() {
+    let ours = secret_peer_auth("a");
+    let (socket, _) = free_socket().await;
+    let node = Node::start_with_auth(ours.clone(), socket, Timing::default());
+    let within = Limits::from(Timing::default()).handshake;
+    let address = slow_relay(node.address, within * 5 / 4).await.into();
+    let request = Probe {
+        from: id(1),
+        to: id(NODE),
+        incarnation: incarnation(1),
+        file_hash: FILE,
+    };
+
+    let first = probe(&ours, &address, request, within).await;
+
+    assert!(
+        matches!(first, Err(ProbeError::TimedOut { .. })),
+        "{first:?}"
+    );
+    wait_until_async(async || probe(&ours, &address, request, within).await.is_ok()).await;
 }
 
 #[tokio::test]

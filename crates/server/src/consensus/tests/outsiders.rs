@@ -33,7 +33,15 @@ async fn dial_with_another_history(
         membership_index: Some(1_000),
     };
     let socket = handshake::connect(&member.peer, peers.limits()).await?;
-    comparison::request(socket, peers.peer_auth(), &member.peer, hello, history).await
+    comparison::request(
+        socket,
+        peers.peer_auth(),
+        &member.peer,
+        hello,
+        history,
+        TEST_TIMEOUT,
+    )
+    .await
 }
 
 fn rejection(node: &StoredNode) -> Option<RejectedByPeer> {

@@ -28,6 +28,24 @@ pub(crate) enum Hello {
     Compare(PeerHello, CommitPoint),
 }
 
+impl Hello {
+    /// Returns the node that sends the frame.
+    pub(crate) fn sender(&self) -> NodeId {
+        match self {
+            Self::Peer(hello) | Self::Compare(hello, _) => hello.from.node,
+            Self::Probe(probe) => probe.from,
+        }
+    }
+
+    /// Returns the node that the sender expects at the address.
+    pub(crate) fn recipient(&self) -> NodeId {
+        match self {
+            Self::Peer(hello) | Self::Compare(hello, _) => hello.to.node,
+            Self::Probe(probe) => probe.to,
+        }
+    }
+}
+
 /// The listener's reply to a [`Hello`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum HelloReply {
