@@ -1,12 +1,14 @@
-//! Reads the members from a node that reaches a majority, if the client has such a node.
+//! Reads the members from a node that reaches a majority and the leader, if the client has such a
+//! node.
 //!
-//! A partitioned node reports that the quorum is lost, and lists the members that it last knew,
-//! although the other nodes may be granting ids.
+//! A partitioned node reports that the quorum is lost, and lists the members that it last knew. A
+//! node that cannot connect to the leader reports that there is none. In both cases, the other
+//! nodes may be granting ids.
 
 use std::time::Duration;
 
 use highwater_common::health::Voters;
-use highwater_common::wire::{MemberBody, ProblemFacts};
+use highwater_common::wire::{MemberBody, MemberRole, ProblemFacts};
 use reqwest::Method;
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -17,7 +19,7 @@ use crate::request::{Effect, Request};
 use crate::response::{AttemptOutcome, SuccessResponse};
 use crate::{Client, ClientError, NodeUrl};
 
-/// How long the client waits for the other nodes. It then returns the view of the minority.
+/// How long the client waits for the other nodes. It then returns the view of the first node.
 /// Test: `view_of_a_minority_is_returned_if_no_node_reaches_a_majority`.
 const OTHER_NODES_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -29,22 +31,42 @@ struct View {
     members: Vec<MemberBody>,
 }
 
+/// How much of the cluster a node reaches, from the least to the most.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reach {
+    Minority,
+    /// The node reaches a majority, but the leader may be among the other voters.
+    Majority,
+    /// No other node can know more.
+    Complete,
+}
+
 impl View {
-    fn is_of_minority(&self) -> bool {
+    fn reach(&self) -> Reach {
         let voters = Voters::of(&self.members);
-        voters.count() > 0 && voters.reachable() < voters.quorum()
+        if voters.reachable() == voters.count() {
+            return Reach::Complete;
+        }
+        if voters.reachable() < voters.quorum() {
+            return Reach::Minority;
+        }
+        if self.members.iter().any(|it| it.role == MemberRole::Leader) {
+            return Reach::Complete;
+        }
+        Reach::Majority
     }
 }
 
 impl Client {
-    /// Reads a route that lists the members. If its node reaches only a minority of the voters,
-    /// queries all nodes and prefers the response of one that reaches a majority.
+    /// Reads a route that lists the members. If another node may reach more of the cluster, queries
+    /// all nodes and prefers the first response that does.
     pub(crate) async fn read_members(&self, path: &str) -> Result<SuccessResponse, ClientError> {
         let deadline = Instant::now() + self.deadline;
         let request = Request::new(Method::GET, path.to_owned(), Effect::None);
         let response = self.call(request).await?;
         let nodes = self.shared().nodes.usable();
-        let Some(minority) = response.peek_body().filter(View::is_of_minority) else {
+        let first = response.peek_body::<View>();
+        let Some(first) = first.filter(|view| view.reach() < Reach::Complete) else {
             return Ok(response);
         };
         if nodes.iter().count() == 1 {
@@ -61,8 +83,8 @@ impl Client {
         while let Ok(Some(Ok(replied))) = timeout_at(deadline, queries.join_next()).await {
             if let Some((node, other)) = replied
                 && let Some(view) = other.peek_body::<View>()
-                && view.cluster == minority.cluster
-                && !view.is_of_minority()
+                && view.cluster == first.cluster
+                && view.reach() > first.reach()
             {
                 self.shared().nodes.prefer(&node);
                 return Ok(other);

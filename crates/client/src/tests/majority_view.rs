@@ -11,12 +11,17 @@ use tokio::time::Instant;
 
 use super::*;
 
-/// Returns the view of a node that reaches only these members.
+/// Returns the view of a node that reaches only these members. Node 2 leads if it is among them.
 fn view(reachable: &[u64]) -> Response {
     let members = [1, 2, 3].map(|id| {
         let is_reachable = reachable.contains(&id);
+        let role = if id == 2 && is_reachable {
+            "leader"
+        } else {
+            "follower"
+        };
         json!({
-            "id": id, "role": "follower", "incarnation": "", "api": "", "peer": "",
+            "id": id, "role": role, "incarnation": "", "api": "", "peer": "",
             "reachable": is_reachable, "disk": is_reachable.then_some(MemberDisk::Fit),
         })
     });
@@ -32,6 +37,7 @@ fn send(request: Request) -> BoxFuture<'static, Result<Response, SendError>> {
         Ok(match request.url().host_str().unwrap() {
             "partitioned" => view(&[1]),
             "alone" => view(&[3]),
+            "firewalled" => view(&[1, 3]),
             "majority" => view(&[2, 3]),
             _ => pending().await,
         })
@@ -63,6 +69,15 @@ async fn view_of_a_majority_is_returned_whichever_node_is_listed_first() {
         let members = client_of(&hosts).members().list().await.unwrap();
         assert_eq!(members[0].reachable, Some(false), "{hosts:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn view_with_a_leader_is_preferred_to_that_of_a_node_that_cannot_reach_it() {
+    let with_leader = reporter(&["firewalled", "frozen", "majority"]).await;
+    let without_leader = reporter(&["firewalled", "alone"]).await;
+
+    assert_eq!(with_leader, (2, Duration::ZERO));
+    assert_eq!(without_leader, (1, Duration::ZERO));
 }
 
 #[tokio::test(start_paused = true)]
