@@ -46,7 +46,13 @@ pub(crate) fn is_simulated() -> bool {
 thread_local! {
     /// The function that replaces the wall clock in a simulation.
     pub(crate) static SIMULATED_CLOCK: std::cell::Cell<Option<fn() -> u64>> = const { std::cell::Cell::new(None) };
+    /// The function through which a simulation passes each new connection to a peer.
+    pub(crate) static SIMULATED_FIREWALL: std::cell::Cell<Option<Firewall>> = const { std::cell::Cell::new(None) };
 }
+
+#[cfg(test)]
+type Firewall =
+    fn(turmoil::net::TcpStream) -> futures::future::BoxFuture<'static, io::Result<Socket>>;
 
 /// Returns the wall clock's Unix time in milliseconds, or 0 before 1970.
 pub(crate) fn unix_ms() -> u64 {
@@ -123,9 +129,11 @@ impl Socket {
     pub(crate) async fn connect(to: &Address) -> io::Result<Self> {
         #[cfg(test)]
         if is_simulated() {
-            return turmoil::net::TcpStream::connect(to.as_str())
-                .await?
-                .try_into();
+            let stream = turmoil::net::TcpStream::connect(to.as_str()).await?;
+            return match SIMULATED_FIREWALL.get() {
+                Some(admit) => admit(stream).await,
+                None => stream.try_into(),
+            };
         }
         TcpStream::connect(to.as_str()).await?.try_into()
     }

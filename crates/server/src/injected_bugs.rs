@@ -72,10 +72,12 @@ pub(crate) enum Bug {
     DiskNotMeasured,
     /// A leader reports the mark as the position while a deposed leader can still use its window.
     DeposedLeaderIgnored,
+    /// A leader keeps its role although too few voters can connect to it.
+    UnreachableLeaderKept,
 }
 
 impl Bug {
-    pub(crate) const ALL: [Self; 28] = [
+    pub(crate) const ALL: [Self; 29] = [
         Self::RangeEnd,
         Self::ReplyBeforeCommit,
         Self::BatchRenumbered,
@@ -104,6 +106,7 @@ impl Bug {
         Self::SlowElectionInterrupted,
         Self::DiskNotMeasured,
         Self::DeposedLeaderIgnored,
+        Self::UnreachableLeaderKept,
     ];
 
     /// Returns the name that selects this bug in the environment variable.

@@ -26,6 +26,19 @@ pub struct ClusterStatusBody {
     /// The reachable members to which the responding node cannot open a new peer connection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peer_tls_failures: Vec<PeerTlsFailureBody>,
+    /// The running members to which other members have been unable to connect for a few seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peer_connection_failures: Vec<PeerConnectionFailureBody>,
+}
+
+/// A running member that some of its peers cannot reach, for example because of a firewall.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+pub struct PeerConnectionFailureBody {
+    /// The member's id.
+    pub node: u64,
+    /// The ids of the members that cannot connect to its peer address.
+    pub unreachable_from: Vec<u64>,
 }
 
 /// A failed TLS handshake between the responding node and another member.

@@ -70,6 +70,9 @@ hints! {
         CHECK_QUORUM = "retry; if the error persists, check with "
             ["GET /v1/cluster" => "`highwater cluster status`"]
             " that a majority of the voters is running and reachable";
+        OPEN_PEER_PORT = "retry on another node, and allow connections from this node to the \
+            leader's peer address; " ["GET /v1/cluster" => "`highwater cluster status`"]
+            " lists the addresses";
         FREE_DISK_SPACE = "free disk space on the nodes, and leases resume automatically; "
             ["GET /v1/cluster" => "`highwater cluster status`"] " shows which disks are full";
         LIST_VOTERS = ["GET /v1/cluster" => "`highwater cluster status`"] " lists the voters";
@@ -282,6 +285,7 @@ mod tests {
             (FIT_QUOTA, "GET /v1/tokens"),
             (WAIT_UNTIL_READY, "when GET /readyz returns 200"),
             (CHECK_QUORUM, "GET /v1/cluster"),
+            (OPEN_PEER_PORT, "GET /v1/cluster"),
             (FREE_DISK_SPACE, "GET /v1/cluster"),
             (LIST_VOTERS, "GET /v1/cluster"),
             (LIST_MEMBERS, "GET /v1/cluster/members"),

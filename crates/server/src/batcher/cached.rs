@@ -91,6 +91,9 @@ impl CachedHandle {
             let changes = changes.get_or_insert_with(|| self.consensus.changes());
             self.consensus.wait_for_change(changes).await;
         }
+        if failure == SubmitError::NoLeader {
+            return Err(super::no_leader_error(&self.consensus));
+        }
         Err(failure)
     }
 

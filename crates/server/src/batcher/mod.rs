@@ -79,6 +79,9 @@ pub(crate) enum SubmitError {
     /// Not applied: no leader took the request before its deadline.
     #[error("no leader accepted the request before its deadline")]
     NoLeader,
+    /// Not applied: this node hears from the leader, but cannot forward the request to it.
+    #[error("this node cannot connect to the leader")]
+    LeaderUnreachable,
     /// Not applied: the request was still queued at its deadline.
     #[error("the request timed out in this node's queue")]
     ExpiredInQueue,
@@ -196,8 +199,21 @@ impl Handle {
         if self.consensus.monitor.has_working_leader() {
             SubmitError::ExpiredInQueue
         } else {
-            SubmitError::NoLeader
+            self.no_leader_error()
         }
+    }
+
+    /// Returns the error for a request that no leader took before its deadline.
+    pub(crate) fn no_leader_error(&self) -> SubmitError {
+        no_leader_error(&self.consensus)
+    }
+}
+
+fn no_leader_error(consensus: &Consensus) -> SubmitError {
+    if consensus.is_leader_unreachable() {
+        SubmitError::LeaderUnreachable
+    } else {
+        SubmitError::NoLeader
     }
 }
 

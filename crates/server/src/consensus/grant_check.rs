@@ -32,7 +32,8 @@ impl Consensus {
             match self.try_check_grants(grants).await {
                 Ok(may_serve) => return may_serve,
                 Err(ReadError::Stopped) => return false,
-                Err(ReadError::NoLeader | ReadError::Overloaded) => {}
+                Err(ReadError::NoLeader | ReadError::LeaderUnreachable | ReadError::Overloaded) => {
+                }
                 Err(ReadError::DiskStuck) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }

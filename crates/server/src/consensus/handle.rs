@@ -7,7 +7,7 @@
 //! leader, which may be this node. A later leader that a peer reports therefore takes precedence.
 //! That only directs requests, and no guarantee depends on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::mem;
 use std::sync::{Arc, Mutex};
@@ -295,7 +295,8 @@ impl RaftHandle {
     /// an append as a follower.
     ///
     /// It does not show that a quorum can write, because a follower acknowledges heartbeats while
-    /// its writes are pending. `Monitor::has_working_leader` checks that too.
+    /// its writes are pending. Nor does it show that a follower can connect to the leader.
+    /// `Monitor::has_working_leader` checks both.
     pub(crate) fn has_leader_contact(&self) -> bool {
         self.has_leader_contact_within(self.timing().election_max())
     }
@@ -469,6 +470,12 @@ impl LastAppend {
     pub(super) fn touch(&self) {
         *self.0.lock().ignore_poison() = Some(Instant::now());
     }
+}
+
+/// Returns whether `nodes` hold a majority of each voter set. A joint membership has two sets.
+pub(super) fn is_quorum(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {
+    let has_majority = |set: &BTreeSet<NodeId>| set.len() < 2 * set.intersection(nodes).count();
+    voters.iter().all(has_majority)
 }
 
 /// Returns the milliseconds until the deadline, in the form that calls carry.

@@ -204,7 +204,7 @@ impl HistoryCheck {
         if !matches!(host::blocking(keeps_marks).await, Ok(Ok(false))) {
             return true;
         }
-        if self.handle.peers().reachability().contains(&(leader, true)) {
+        if self.handle.peers().reachable().contains(&leader) {
             self.halt(&self.conflict_with(leader, last));
         }
         false

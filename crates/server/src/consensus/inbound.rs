@@ -32,8 +32,8 @@ use super::peer::comparison::Comparer as _;
 use super::peer::crashes::InboundConnection;
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
 use super::peer::messages::{
-    BootInfo, Call, ClusterView, CommitPoint, Comparison, NodeStatus, PeerIdentity, PeerRefusal,
-    ReadIndexReply, Reply,
+    BootInfo, Call, ClusterView, CommitPoint, Comparison, Connectivity, NodeStatus, PeerIdentity,
+    PeerRefusal, ReadIndexReply, Reply,
 };
 use super::read::Reads;
 #[cfg(test)]
@@ -289,6 +289,10 @@ impl PeerService for Inbound {
 
     fn status(&self) -> NodeStatus {
         self.monitor.status()
+    }
+
+    fn connectivity(&self) -> Connectivity {
+        self.handle.connectivity()
     }
 
     fn leader_priority(&self) -> u32 {

@@ -13,6 +13,7 @@
 //! | `peer/` | The peer protocol and all its messages |
 //! | `latency`, `pipeline` | The measured latency; the number of rounds in flight that it allows |
 //! | `handle` | `RaftHandle`: Raft, the peers, the applied state and the known leader |
+//! | `connectivity` | The directions in which this node is connected to its peers |
 //! | `forward`, `retention` | Admin calls that only the leader serves; the limits of the log |
 //! | `bootstrap/`, `raft_config` | The first start of a cluster; openraft's configuration |
 //! | `read/` | `Reads`: leadership confirmation and linearizable reads |
@@ -20,7 +21,7 @@
 //! | `history` | `HistoryCheck`: conflicts between the committed histories of nodes |
 //! | `election` | The election timer, and the rejection of needless candidates |
 //! | `cached/` | `WindowCache`: windows of cached sequences, granted from memory |
-//! | `leadership/` | `LeaderTransfer`: leadership transfer and disk failover |
+//! | `leadership/` | `LeaderTransfer`: leadership transfer, and the faults that start one |
 //! | `monitor/` | `Monitor`: status, events and divergence detection |
 //! | `feature_level` | `LevelCheck`: whether all nodes support a feature level |
 //! | `membership/` | `MembershipManager`: membership changes |
@@ -42,6 +43,7 @@
 mod bootstrap;
 mod cached;
 mod clock;
+mod connectivity;
 mod election;
 mod feature_level;
 mod forward;

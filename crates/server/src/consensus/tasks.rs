@@ -51,6 +51,8 @@ impl Consensus {
         let this = self.clone();
         tasks.spawn(async move { this.membership.announce(plan).await });
         tasks.spawn(Arc::clone(&self.cached).exclude_deposed_leaders());
+        let this = self.clone();
+        tasks.spawn(async move { this.transfer.transfer_when_unreachable().await });
     }
 
     /// Waits for a history conflict and records it in the data directory. The node keeps running,

@@ -256,7 +256,7 @@ impl Service {
         let mut result = Ok(());
         for (claim, reply) in claims.iter_mut().zip(replies) {
             // Every reply is recorded, so that the values of a failed request are counted as lost.
-            let recorded = claim.record(reply);
+            let recorded = claim.record(reply, self.batcher.no_leader_error());
             result = result.and(recorded);
         }
         result
@@ -321,7 +321,8 @@ impl Claim {
         }
     }
 
-    fn record(&mut self, reply: CachedReply) -> Result<(), ServiceError> {
+    /// Records the leader's reply. Fails with `no_leader` if there was none.
+    fn record(&mut self, reply: CachedReply, no_leader: SubmitError) -> Result<(), ServiceError> {
         match reply {
             CachedReply::Granted(grant, entry) => {
                 self.state = ClaimState::Taken(WindowRange {
@@ -336,9 +337,7 @@ impl Claim {
                 return Err(ServiceError::Refused(refusal).at(position));
             }
             CachedReply::DiskFull => return Err(SubmitError::DiskFull.into()),
-            CachedReply::NotTaken | CachedReply::Unconfirmed => {
-                return Err(SubmitError::NoLeader.into());
-            }
+            CachedReply::NotTaken | CachedReply::Unconfirmed => return Err(no_leader.into()),
         }
         Ok(())
     }

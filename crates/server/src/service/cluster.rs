@@ -1,7 +1,7 @@
 //! Operations on the cluster as a whole: status, readiness, membership, leadership, backup and
 //! restore.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -35,6 +35,8 @@ pub(crate) struct ClusterStatus {
     pub(crate) view: ClusterView,
     /// The reachable members with which a new TLS handshake fails, and the reasons.
     pub(crate) tls_failures: BTreeMap<NodeId, String>,
+    /// The running members to which other members cannot connect, with those other members.
+    pub(crate) connection_failures: BTreeMap<NodeId, BTreeSet<NodeId>>,
     pub(crate) restore_wait: Option<RestoreWait>,
 }
 
@@ -46,6 +48,8 @@ pub(crate) enum NotReady {
     Draining,
     DiskStuck,
     NoLeader,
+    /// This node hears from the leader, but cannot connect to it.
+    LeaderUnreachable,
     /// Stalled disks leave too few available voters for a quorum.
     QuorumStalled,
     DiskFull,
@@ -107,6 +111,9 @@ impl ServiceHandle {
         if !consensus.has_leader_contact() {
             return Err(NotReady::NoLeader);
         }
+        if consensus.is_leader_unreachable() {
+            return Err(NotReady::LeaderUnreachable);
+        }
         if disk == DiskState::Full {
             return Err(NotReady::DiskFull);
         }
@@ -146,6 +153,7 @@ impl ServiceHandle {
             level: service.consensus.tables().level(),
             view,
             tls_failures,
+            connection_failures: monitor.connection_failures(),
             restore_wait: service.consensus.membership.restore_gate.check().err(),
         })
     }

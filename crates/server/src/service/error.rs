@@ -215,6 +215,7 @@ fn read_kind(error: &ReadError) -> Kind {
     match error {
         ReadError::Overloaded => overloaded(),
         ReadError::NoLeader => no_leader(),
+        ReadError::LeaderUnreachable => submit_kind(SubmitError::LeaderUnreachable),
         ReadError::DiskStuck => submit_kind(SubmitError::DiskStuck),
         ReadError::Stopped => kind(ProblemCode::NoLeader, "retry on another node"),
     }
@@ -236,6 +237,7 @@ fn submit_kind(error: SubmitError) -> Kind {
     match error {
         SubmitError::Overloaded | SubmitError::ExpiredInQueue => overloaded(),
         SubmitError::NoLeader => no_leader(),
+        SubmitError::LeaderUnreachable => kind(ProblemCode::NoLeader, hint::OPEN_PEER_PORT),
         SubmitError::DiskFull => kind(ProblemCode::DiskFull, hint::FREE_DISK_SPACE),
         SubmitError::DiskStuck => kind(
             ProblemCode::DiskStuck,

@@ -91,7 +91,9 @@ impl Service {
         let leased = self.cached.lease(part, None, deadline).await;
         // The caller has only read, so its error has no unknown outcome.
         let leased = leased.map_err(|error| match error {
-            SubmitError::DiskFull | SubmitError::DiskStuck => ServiceError::from(error),
+            SubmitError::DiskFull | SubmitError::DiskStuck | SubmitError::LeaderUnreachable => {
+                ServiceError::from(error)
+            }
             _ => ReadError::NoLeader.into(),
         })?;
         match leased.map(|committed| committed.outcome) {

@@ -253,6 +253,7 @@ impl Service {
 pub(super) fn unsent_after(error: &ReadError) -> SubmitError {
     match error {
         ReadError::Overloaded => SubmitError::ExpiredInQueue,
+        ReadError::LeaderUnreachable => SubmitError::LeaderUnreachable,
         ReadError::DiskStuck => SubmitError::DiskStuck,
         ReadError::NoLeader | ReadError::Stopped => SubmitError::NoLeader,
     }

@@ -24,7 +24,7 @@ const DIVERGED: &str = "I8: after entry";
 
 /// The bugs that the simulation detects, each with a seed that does so and the symptom. A bug has
 /// no seed here if only rare seeds detect it. It then has a test instead.
-const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 19] = [
+const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 20] = [
     (Bug::RangeEnd, Some(1), "I1: the mark would fall"),
     (Bug::ReplyBeforeCommit, Some(1), OVERLAP),
     (Bug::BatchRenumbered, None, GAP),
@@ -44,13 +44,14 @@ const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 19] = [
     (Bug::HistoryNotCompared, Some(3), "I7: a rollback made"),
     (Bug::CopyAccepted, Some(1), "I12: a copy"),
     (Bug::StalledLeaderKept, None, NO_GRANT),
+    (Bug::UnreachableLeaderKept, None, NO_GRANT),
 ];
 
-/// The test that detects each bug, and the symptom. Only rare seeds detect the first 6 bugs, and no
+/// The test that detects each bug, and the symptom. Only rare seeds detect the first 7 bugs, and no
 /// seed detects the others. A seed has no time-based sequence, and too few workers to fill a queue.
 /// It also rarely produces two leaders within one round trip, or a very brief partition of the
 /// leader.
-const FOUND_BY_TEST: [(Bug, &str, &str); 15] = [
+const FOUND_BY_TEST: [(Bug, &str, &str); 16] = [
     (
         Bug::BatchRenumbered,
         "sim::pipelining::leader_crash_with_several_entries_in_flight_applies_each_lease_once",
@@ -79,6 +80,11 @@ const FOUND_BY_TEST: [(Bug, &str, &str); 15] = [
     (
         Bug::StalledLeaderKept,
         "sim::failover::leader_whose_quorum_includes_a_hung_follower_is_replaced",
+        NO_GRANT,
+    ),
+    (
+        Bug::UnreachableLeaderKept,
+        "sim::unreachable::leader_that_a_majority_cannot_reach_gives_way",
         NO_GRANT,
     ),
     (

@@ -1,6 +1,7 @@
 //! Scripted faults that must, or must not, replace the leader. All times are simulated.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use turmoil::Sim;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::disks::{DiskFault, MachineDisk};
+use super::firewall;
 use super::machine::{KilledHosts, Machine, PEER_PORT, name};
 use super::observer::{Observer, wait_ms};
 use super::processes::run_seeded;
@@ -31,6 +33,8 @@ fn proxy(id: u64) -> String {
 #[derive(Default)]
 struct Clients {
     grants: Cell<u64>,
+    /// The nodes that have granted since this set was last cleared.
+    granting: RefCell<BTreeSet<u64>>,
     are_idle: Cell<bool>,
 }
 
@@ -46,6 +50,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub(super) fn start(nodes: u64, peer_host: fn(u64) -> String) -> Self {
+        firewall::install();
         let mut builder = turmoil::Builder::new();
         builder
             .simulation_duration(Duration::from_secs(60))
@@ -79,7 +84,7 @@ impl Cluster {
         cluster
     }
 
-    fn kill(&mut self, host: String) {
+    pub(super) fn kill(&mut self, host: String) {
         self.killed.kill(&mut self.sim, host);
     }
 
@@ -87,7 +92,7 @@ impl Cluster {
         self.killed.restart(&mut self.sim, host);
     }
 
-    fn disk(&self, node: u64) -> &MachineDisk {
+    pub(super) fn disk(&self, node: u64) -> &MachineDisk {
         &self.disks[usize::try_from(node - 1).unwrap()]
     }
 
@@ -95,6 +100,13 @@ impl Cluster {
         for _ in 0..millis {
             self.sim.step().unwrap();
         }
+    }
+
+    /// Runs without requests from the clients, which takes a fraction of the CPU time.
+    pub(super) fn run_idle_ms(&mut self, millis: u64) {
+        self.clients.are_idle.set(true);
+        self.run_ms(millis);
+        self.clients.are_idle.set(false);
     }
 
     /// Runs until the clients have received this many more grants.
@@ -143,6 +155,48 @@ impl Cluster {
             self.run_ms(1);
             grants < self.clients.grants.get()
         })
+    }
+
+    /// Runs until each of these nodes has granted, and returns whether they did within this time.
+    pub(super) fn all_grant_within(&mut self, nodes: &[u64], limit: Duration) -> bool {
+        let end = self.sim.elapsed() + limit;
+        // A grant may already be on its way.
+        self.run_ms(5);
+        self.clients.granting.take();
+        while self.sim.elapsed() < end {
+            self.run_ms(1);
+            let granting = self.clients.granting.borrow();
+            if nodes.iter().all(|node| granting.contains(node)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Runs `work` on a client's machine, and returns its result.
+    pub(super) fn run_client<T: 'static>(&mut self, work: impl Future<Output = T> + 'static) -> T {
+        let result = self.start_client(work);
+        loop {
+            if let Some(result) = result.take() {
+                return result;
+            }
+            self.run_ms(1);
+        }
+    }
+
+    /// Starts `work` on a client's machine, and returns the place of its result.
+    fn start_client<T: 'static>(
+        &mut self,
+        work: impl Future<Output = T> + 'static,
+    ) -> Rc<Cell<Option<T>>> {
+        let result = Rc::new(Cell::new(None));
+        let place = Rc::clone(&result);
+        let host = format!("operator-{}", self.sim.elapsed().as_millis());
+        self.sim.client(host, async move {
+            place.set(Some(work.await));
+            Ok(())
+        });
+        result
     }
 
     /// Asserts that another node soon replaces a leader that cannot commit, and grants.
@@ -199,6 +253,7 @@ async fn run_client(id: u64, clients: Rc<Clients>) -> turmoil::Result {
     loop {
         if !clients.are_idle.get() && client.lease(&sequence, RangeCount::ONE).await.is_ok() {
             clients.grants.set(clients.grants.get() + 1);
+            clients.granting.borrow_mut().insert(id);
         }
         wait_ms(5).await;
     }
@@ -392,6 +447,57 @@ fn leader_survives_a_slow_commit_while_one_of_five_nodes_is_down() {
 
         cluster.time_to_grants(20);
         assert_eq!(cluster.leadership(), (term, leader));
+    });
+}
+
+/// The slow follower reports its status first, because the messages of the other one are late.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn transfer_does_not_pause_grants_for_a_slow_follower() {
+    const DELAY_MS: u64 = 60;
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let leader = cluster.leader();
+        let fast = leader % 3 + 1;
+        let slow = fast % 3 + 1;
+        cluster.disk(slow).inject(DiskFault::Hung);
+        cluster.run_ms(50);
+
+        cluster.sim.hold(name(leader), name(fast));
+        let operator = workers::client([leader].into_iter());
+        cluster.start_client(async move { operator.transfer_leader(None).await });
+        cluster.run_ms(DELAY_MS);
+        cluster.sim.release(name(leader), name(fast));
+
+        // The first grants were proposed before the transfer.
+        let pause = cluster.time_to_grants(10);
+        assert!(pause <= ELECTION_AND_GRANT * 2, "{pause:?}");
+        assert_eq!(cluster.leader(), fast);
+    });
+}
+
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn transfer_to_a_lagging_follower_fails_without_pausing_grants() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let leader = cluster.leader();
+        let slow = leader % 3 + 1;
+        cluster.disk(slow).inject(DiskFault::Hung);
+        cluster.run_ms(50);
+
+        let operator = workers::client([leader].into_iter());
+        let result =
+            cluster.start_client(async move { operator.transfer_leader(Some(slow)).await });
+
+        let error = loop {
+            let pause = cluster.time_to_grants(1);
+            assert!(pause <= ELECTION_AND_GRANT, "{pause:?}");
+            if let Some(result) = result.take() {
+                break result.unwrap_err().to_string();
+            }
+        };
+        assert!(error.contains("no eligible voter caught up"), "{error}");
     });
 }
 

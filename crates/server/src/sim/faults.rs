@@ -37,6 +37,8 @@ pub(super) enum Fault {
     Isolate(Target, Option<u64>),
     /// Drops a machine's outgoing peer messages. Incoming messages still arrive.
     Mute(Target),
+    /// Blocks some peer connections from or to a machine. The number seeds the rules.
+    Firewall(Target, u64),
     /// Partitions this many machines from the rest.
     Split(u64),
     /// Holds all messages between a machine and the other machines.
@@ -56,7 +58,7 @@ pub(super) enum Fault {
 
 impl Fault {
     /// The names under which faults are counted.
-    pub(super) const KINDS: [&str; 15] = [
+    pub(super) const KINDS: [&str; 16] = [
         "power cut",
         "power cut of all nodes",
         "power cut during a write",
@@ -71,6 +73,7 @@ impl Fault {
         "delayed flow",
         "delayed replies",
         "hung disk",
+        "firewall",
         DISK_AND_PARTITION,
     ];
 
@@ -90,6 +93,7 @@ impl Fault {
             Self::Delay(_, Scope::OneFlow, _) => 11,
             Self::Delay(_, Scope::Replies, _) => 12,
             Self::Disk(_, DiskFault::Hung) => 13,
+            Self::Firewall(..) => 14,
         };
         Self::KINDS[at]
     }
@@ -203,7 +207,7 @@ fn disk_fault(rng: &mut StdRng) -> DiskFault {
 
 fn fault(rng: &mut StdRng, nodes: u64) -> Fault {
     let who = *[Target::Leader, any_node(rng, nodes)].choose(rng).unwrap();
-    match rng.random_range(0..20) {
+    match rng.random_range(0..22) {
         0 | 1 => Fault::PowerCut(who),
         2 => Fault::PowerCutAll,
         3..6 => Fault::PowerCutDuringWrite(who, rng.random_range(0..6)),
@@ -221,6 +225,7 @@ fn fault(rng: &mut StdRng, nodes: u64) -> Fault {
         11..14 => Fault::Hold(who),
         14 => Fault::Lossy(rng.random_range(1..10)),
         15..17 => Fault::Disk(who, disk_fault(rng)),
-        _ => Fault::LeaderTransfer,
+        17..20 => Fault::LeaderTransfer,
+        _ => Fault::Firewall(who, rng.random()),
     }
 }

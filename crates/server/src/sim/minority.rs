@@ -1,5 +1,5 @@
-//! Tests liveness (I10) during faults: a minority of the nodes has slow or hung disks and
-//! partitions, and the other nodes must keep granting.
+//! Tests liveness (I10) during faults: a minority of the nodes has slow or hung disks, partitions
+//! and firewalls, and the other nodes must keep granting.
 //!
 //! The scheduled faults of a run are too short for this test, and often affect a majority. It
 //! therefore follows them, once every node has recovered. Its leases are plain HTTP requests, so
@@ -17,6 +17,7 @@ use rand::{Rng as _, SeedableRng as _};
 use tokio::time::Instant;
 
 use super::disks::{DiskFault, MachineDisk};
+use super::firewall::{self, Rule};
 use super::machine::name;
 use super::observer::{now, wait_ms};
 use super::workers::{Worker, plain_sequence};
@@ -24,7 +25,9 @@ use super::workers::{Worker, plain_sequence};
 /// The longest time for which the majority may grant nothing. A slow network and a slow disk extend
 /// the election timeout to 2 s. A leader that still reaches a follower is then replaced after about
 /// 15 s, or after 27 s if no election succeeds during its first pause of heartbeats.
-pub(super) const PAUSE_MAX: Duration = Duration::from_secs(30);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The longest such time on a fast network, if firewalls are the only faults.
+pub(super) const FIREWALL_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The faults last until the first grant after this time. By then a node has detected its hung disk
 /// and has tried to transfer leadership.
 const LENGTH: Duration = Duration::from_secs(5);
@@ -42,8 +45,10 @@ const SLOW_FOLLOWER: &str = "minority with a slow follower";
 const PARTITIONED_LEADER: &str = "minority with a partitioned leader";
 const PARTITIONED_FOLLOWER: &str = "minority with a partitioned follower";
 const DISK_AND_PARTITION: &str = "minority with a disk fault and a partition";
+const FIREWALLED_LEADER: &str = "minority with a leader behind a firewall";
+const FIREWALLED_FOLLOWER: &str = "minority with a follower behind a firewall";
 /// The names under which the faults of a minority are counted.
-pub(super) const KINDS: [&str; 7] = [
+pub(super) const KINDS: [&str; 9] = [
     HUNG_LEADER,
     HUNG_FOLLOWER,
     SLOW_LEADER,
@@ -51,6 +56,8 @@ pub(super) const KINDS: [&str; 7] = [
     PARTITIONED_LEADER,
     PARTITIONED_FOLLOWER,
     DISK_AND_PARTITION,
+    FIREWALLED_LEADER,
+    FIREWALLED_FOLLOWER,
 ];
 
 /// The faults of a minority, and their effect on the majority.
@@ -60,6 +67,8 @@ pub(super) struct MinorityOutcome {
     pub(super) kinds: BTreeSet<&'static str>,
     /// The longest time in which no node of the majority granted.
     pub(super) longest_pause: Duration,
+    /// The longest pause that these faults may cause.
+    pub(super) pause_max: Duration,
 }
 
 /// A node of the minority and its faults.
@@ -72,7 +81,9 @@ pub(super) struct Victim {
     disk_delay_ms: u64,
     /// The nodes from which it is partitioned.
     unreachable: Vec<u64>,
-    partition_delay_ms: u64,
+    /// The rules for connections from and to it.
+    firewall: Vec<Rule>,
+    network_delay_ms: u64,
 }
 
 /// The parts of a victim that fail.
@@ -81,6 +92,8 @@ enum Failing {
     Disk,
     Links,
     Both,
+    Firewall,
+    DiskAndFirewall,
 }
 
 /// The grants of the majority since the faults began.
@@ -107,6 +120,8 @@ impl Grants {
 pub(super) struct MinorityTest {
     pub(super) worker: Worker,
     pub(super) disks: Vec<MachineDisk>,
+    /// Whether the network and all disks are slow.
+    pub(super) is_slow: bool,
 }
 
 impl MinorityTest {
@@ -151,10 +166,20 @@ impl MinorityTest {
         let (longest_pause, _) = join(faults, join_all(leases)).await;
         self.worker.board.record_minority(MinorityOutcome {
             kinds: kinds(&victims),
+            pause_max: self.pause_max(&victims),
             victims,
             longest_pause,
         });
         Ok(())
+    }
+
+    fn pause_max(&self, victims: &[Victim]) -> Duration {
+        let has_other_fault =
+            |victim: &Victim| victim.disk.is_some() || !victim.unreachable.is_empty();
+        if self.is_slow || victims.iter().any(has_other_fault) {
+            return PAUSE_MAX;
+        }
+        FIREWALL_PAUSE_MAX
     }
 
     async fn wait_for_grant(&self, node: u64, deadline: Instant) -> turmoil::Result {
@@ -183,6 +208,7 @@ impl MinorityTest {
         for victim in victims {
             self.heal(victim);
         }
+        firewall::clear();
         grants.longest_pause()
     }
 
@@ -193,13 +219,14 @@ impl MinorityTest {
                 self.disk(victim.node).inject(fault);
             }
         };
-        let partition = async {
-            wait_ms(victim.partition_delay_ms).await;
+        let network = async {
+            wait_ms(victim.network_delay_ms).await;
+            firewall::block(&victim.firewall);
             for other in &victim.unreachable {
                 turmoil::partition(name(victim.node), name(*other));
             }
         };
-        join(disk, partition).await;
+        join(disk, network).await;
     }
 
     fn heal(&self, victim: &Victim) {
@@ -216,21 +243,25 @@ impl MinorityTest {
     }
 }
 
-/// Draws `count` victims from `nodes`. At least one of them has a disk fault.
+/// Draws `count` victims from `nodes`. Unless all of them only have a firewall, at least one has a
+/// disk fault.
 fn draw(rng: &mut StdRng, nodes: &[u64], count: usize, leader: Option<u64>) -> Vec<Victim> {
-    use Failing::{Both, Disk, Links};
+    use Failing::{Both, Disk, DiskAndFirewall, Firewall, Links};
     let mut order = nodes.to_vec();
     order.shuffle(rng);
     if rng.random_bool(0.5) {
         order.sort_by_key(|node| Some(*node) != leader);
     }
     let choices: &[&[Failing]] = match count {
-        1 => &[&[Disk], &[Both], &[Both], &[Both], &[Both]],
+        _ if rng.random_bool(0.3) => &[&[Firewall, Firewall]],
+        1 => &[&[Disk], &[Both], &[Both], &[Both], &[DiskAndFirewall]],
         _ => &[
             &[Disk, Links],
             &[Links, Disk],
             &[Both, Links],
             &[Both, Both],
+            &[Firewall, Disk],
+            &[DiskAndFirewall, Firewall],
         ],
     };
     let failing = *choices.choose(rng).unwrap();
@@ -240,13 +271,17 @@ fn draw(rng: &mut StdRng, nodes: &[u64], count: usize, leader: Option<u64>) -> V
         .map(|(node, failing)| Victim {
             node,
             is_leader: Some(node) == leader,
-            disk: (*failing != Links).then(|| draw_disk_fault(rng)),
+            disk: matches!(failing, Disk | Both | DiskAndFirewall).then(|| draw_disk_fault(rng)),
             disk_delay_ms: rng.random_range(0..700),
             unreachable: match failing {
-                Disk => Vec::new(),
                 Links | Both => draw_unreachable(rng, nodes, node),
+                Disk | Firewall | DiskAndFirewall => Vec::new(),
             },
-            partition_delay_ms: rng.random_range(0..1_500),
+            firewall: match failing {
+                Firewall | DiskAndFirewall => firewall::draw(rng, nodes, node),
+                Disk | Links | Both => Vec::new(),
+            },
+            network_delay_ms: rng.random_range(0..1_500),
         });
     victims.collect()
 }
@@ -269,17 +304,30 @@ fn draw_unreachable(rng: &mut StdRng, nodes: &[u64], node: u64) -> Vec<u64> {
 fn kinds(victims: &[Victim]) -> BTreeSet<&'static str> {
     let mut kinds = BTreeSet::new();
     for victim in victims {
-        let [hung, slow, partitioned] = if victim.is_leader {
-            [HUNG_LEADER, SLOW_LEADER, PARTITIONED_LEADER]
+        let [hung, slow, partitioned, firewalled] = if victim.is_leader {
+            [
+                HUNG_LEADER,
+                SLOW_LEADER,
+                PARTITIONED_LEADER,
+                FIREWALLED_LEADER,
+            ]
         } else {
-            [HUNG_FOLLOWER, SLOW_FOLLOWER, PARTITIONED_FOLLOWER]
+            [
+                HUNG_FOLLOWER,
+                SLOW_FOLLOWER,
+                PARTITIONED_FOLLOWER,
+                FIREWALLED_FOLLOWER,
+            ]
         };
+        if !victim.firewall.is_empty() {
+            kinds.insert(firewalled);
+        }
         kinds.extend(victim.disk.map(|fault| match fault {
             DiskFault::Hung => hung,
             DiskFault::Slow(_) => slow,
         }));
         if !victim.unreachable.is_empty() {
-            // Every minority has a disk fault.
+            // Every minority with a partition has a disk fault.
             kinds.extend([partitioned, DISK_AND_PARTITION]);
         }
     }

@@ -19,6 +19,7 @@ mod deposed;
 mod disks;
 mod failover;
 mod faults;
+mod firewall;
 mod invariants;
 mod machine;
 mod minority;
@@ -28,6 +29,7 @@ mod pipelining;
 mod processes;
 mod run;
 mod transport;
+mod unreachable;
 mod workers;
 
 /// Runs the seed `HIGHWATER_TEST_SIM_SEED` in this process. The other tests run their seeds by

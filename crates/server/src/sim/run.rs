@@ -15,6 +15,7 @@ use super::bugs;
 use super::delay::{Delay, Scope};
 use super::disks::MachineDisk;
 use super::faults::{self, Fault, ScheduledFault, Target};
+use super::firewall;
 use super::machine::{self, KilledHosts, Machine};
 use super::minority::{self, MinorityTest};
 use super::observer::{NodeExit, Observations, Observer};
@@ -75,6 +76,7 @@ pub(super) fn run(seed: u64) -> Run {
     let mut rng = StdRng::seed_from_u64(seed);
     let nodes = if rng.random_bool(0.75) { 3 } else { 5 };
     let nodes = setting("NODES").unwrap_or(nodes);
+    firewall::install();
     let mut builder = turmoil::Builder::new();
     builder
         .rng_seed(seed)
@@ -203,6 +205,7 @@ impl Simulation {
             minority: MinorityTest {
                 worker: worker(OPERATOR, rng.random()),
                 disks: (1..=nodes).map(|node| self.disk(node).clone()).collect(),
+                is_slow: self.recovery_fsync.is_some(),
             },
         };
         self.sim.client(OPERATOR, operator.run());
@@ -303,6 +306,7 @@ impl Simulation {
             | Fault::PowerCutDuringWrite(who, _)
             | Fault::Isolate(who, _)
             | Fault::Mute(who)
+            | Fault::Firewall(who, _)
             | Fault::Hold(who)
             | Fault::Delay(who, ..)
             | Fault::Disk(who, _) => Some(self.find(who)?),
@@ -352,6 +356,7 @@ impl Simulation {
                 self.for_links_of(node, |sim, one, other| sim.partition_oneway(one, other));
                 true
             }
+            (Fault::Firewall(_, seed), Some(node)) => self.add_firewall(node, seed),
             (Fault::Hold(_), Some(node)) => self.hold(node),
             (Fault::Delay(_, scope, seed), Some(node)) => self.delay(node, scope, seed),
             (Fault::Disk(_, fault), Some(node)) => {
@@ -399,10 +404,21 @@ impl Simulation {
                     sim.repair(one, other);
                 });
             }
+            (Fault::Firewall(..), _) => firewall::clear(),
             (Fault::Lossy(_), _) => self.sim.set_fail_rate(0.0),
             (Fault::Disk(_, fault), Some(node)) => self.disk(node).heal(fault),
             (_, None) | (Fault::LeaderTransfer, _) => {}
         }
+    }
+
+    fn add_firewall(&self, node: u64, seed: u64) -> bool {
+        let nodes: Vec<u64> = (1..=self.nodes()).collect();
+        firewall::block(&firewall::draw(
+            &mut StdRng::seed_from_u64(seed),
+            &nodes,
+            node,
+        ));
+        true
     }
 
     fn hold(&mut self, node: u64) -> bool {

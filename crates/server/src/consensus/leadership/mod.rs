@@ -1,27 +1,29 @@
-//! Leadership transfer: on request, before shutdown, after a disk fault or to a preferred node.
+//! Leadership transfer: on request, before shutdown, after a fault or to a preferred node.
 //!
 //! [`LeaderTransfer`] owns the proposal lock and the state of the disk failover. `transfer` runs
-//! one transfer, and `disk_failover` starts one if the leader's disk is full or hangs. `priority`
-//! starts one if another voter has a higher leader priority.
+//! one transfer, to the voter that `successor` chooses. `disk_failover` starts one if the leader's
+//! disk is full or hangs, `unreachable` if too few voters can connect to the leader, and `priority`
+//! if another voter has a higher leader priority.
 //!
 //! Invariant: a transfer holds back proposals only while it holds the lock, and each of its phases
 //! has a timeout. A failed transfer therefore leaves a working leader (liveness, I10).
 
 mod disk_failover;
 mod priority;
+mod successor;
 pub(super) mod transfer;
+mod unreachable;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
-use highwater_common::health::{Failure, Lag};
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::{Instant, timeout_at};
 
 use self::disk_failover::DiskFailover;
 use super::handle::RaftHandle;
 use super::read::Reads;
-use crate::store::{Disk, DiskState};
+use crate::store::Disk;
 
 /// The component that transfers this node's leadership.
 #[derive(Debug)]
@@ -50,20 +52,6 @@ impl LeaderTransfer {
     pub(super) fn proposal_lock(&self) -> &ProposalLock {
         &self.proposal_lock
     }
-}
-
-/// Checks whether a voter can lead, or returns the words that follow "node N". It must be available
-/// and have free space. `disk` is `None` if the voter did not respond.
-///
-/// Lag is not checked here, because a transfer waits until the successor has the last entry.
-fn check_successor(disk: Option<DiskState>) -> Result<(), &'static str> {
-    if let Some(failure) = Failure::of(disk.map(Into::into), Lag::Unmeasured) {
-        return Err(failure.text());
-    }
-    if disk == Some(DiskState::Full) {
-        return Err("has a full disk");
-    }
-    Ok(())
 }
 
 /// The lock that excludes proposals during a leadership transfer. The entries in flight share it,

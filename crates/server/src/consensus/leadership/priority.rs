@@ -10,7 +10,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::{LeaderTransfer, check_successor};
+use super::LeaderTransfer;
+use super::successor::check_disk;
 use crate::consensus::handle::Leader;
 use crate::consensus::peer::messages::{Call, Capability, Reply};
 use crate::types::{LogId, Member, NodeId};
@@ -30,12 +31,9 @@ impl LeaderTransfer {
     }
 
     /// Returns the priority to report to the leader. It is 0 unless this node is connected to a
-    /// majority of the voters, because it could not win the election otherwise.
+    /// quorum, because it could not win the election or would have to give way again.
     pub(crate) fn reported_priority(&self) -> u32 {
-        let links = self.handle.peers().reachability();
-        let is_reachable = |id: &NodeId| *id == self.handle.node() || links.contains(&(*id, true));
-        let voters = || self.handle.raft().voter_ids();
-        if voters().count() < 2 * voters().filter(is_reachable).count() {
+        if self.handle.is_connected_to_quorum() {
             self.priority()
         } else {
             0
@@ -110,7 +108,7 @@ impl LeaderTransfer {
     ) -> Option<u32> {
         let deadline = Instant::now() + POLL_INTERVAL;
         let status = self.handle.status_of(id, member, deadline).await?;
-        check_successor(Some(status.disk)).ok()?;
+        check_disk(status.disk).ok()?;
         // The voter lags by more than one poll. `None` is an empty log, which is below every id.
         if status.applied.map(LogId::from) < applied {
             return None;

@@ -7,22 +7,18 @@
 //! functional until it sees the election. It only holds back its own proposals for the duration of
 //! the attempt.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
-use openraft::async_runtime::WatchReceiver;
 use openraft::raft::TransferLeaderRequest;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
-use super::{LeaderTransfer, check_successor};
+use super::LeaderTransfer;
 use crate::consensus::forward::{LeaderError, call_leader};
 use crate::consensus::handle::Leader;
 use crate::consensus::peer::messages::{
     Call, LeaderTransferRefusal, LeaderTransferReply, Reply, TransferLeaderReply,
 };
 use crate::consensus::peer::pool::CallError;
-use crate::store::DiskState;
 use crate::types::{Leadership, LogId, Member, NodeId};
 
 /// The failure of a leadership transfer. This node remains the leader unless the variant states
@@ -38,7 +34,7 @@ pub(crate) enum TransferError {
         /// The requested successor.
         to: NodeId,
     },
-    /// No other voter is reachable and has a healthy disk.
+    /// No other voter is reachable, has a healthy disk and is connected to a quorum.
     #[error("no other voter can take over leadership: {why}")]
     NoEligibleVoter {
         /// The problem with each candidate.
@@ -85,10 +81,10 @@ pub(crate) type LeaderTransferError = LeaderError<LeaderTransferRefusal>;
 
 impl LeaderTransfer {
     /// Transfers this node's leadership to `to`, or to any eligible voter, and returns the new
-    /// leader. A voter is eligible if its disk is healthy, it replies promptly and it
-    /// has the last entry.
+    /// leader. A voter is eligible if it replies, its disk is healthy and it is connected to a
+    /// quorum.
     ///
-    /// Each phase has a timeout, so the call returns within about 5 times the maximum election
+    /// Each phase has a timeout, so the call returns within about 6 times the maximum election
     /// timeout. A failure needs no cleanup: whichever node leads afterwards can propose.
     pub(crate) async fn transfer_leader(
         &self,
@@ -124,27 +120,16 @@ impl LeaderTransfer {
         to: Option<NodeId>,
         is_needed: impl FnOnce() -> bool,
     ) -> Result<NodeId, TransferError> {
-        let within = self.handle.timing().election_max();
-        let eligible = self.eligible_voters(to, Instant::now() + within).await?;
-
-        // Block new proposals from here on, so that the last entry stays the last.
-        let until = Instant::now() + within;
-        let Some(_permit) = self.proposal_lock.acquire(until).await else {
-            return Err(TransferError::InFlight { within });
-        };
-        let Some((successor, last)) = self.wait_for_caught_up_voter(&eligible, until).await else {
-            return Err(TransferError::Behind { within });
-        };
+        let successor = self.choose_successor(to).await?;
         if !is_needed() {
             return Err(TransferError::NotNeeded);
         }
         tracing::debug!(
-            %successor,
-            eligible = ?eligible.keys(),
-            last = last.map(tracing::field::display),
+            successor = %successor.id,
+            last = successor.last.map(tracing::field::display),
             "chose the first eligible voter that has the last entry as the successor"
         );
-        self.transfer_to(leadership, successor, &eligible, last)
+        self.transfer_to(leadership, successor.id, &successor.member, successor.last)
             .await
     }
 
@@ -213,108 +198,15 @@ impl LeaderTransfer {
         }
     }
 
-    /// Returns the candidate voters that are reachable and have a healthy disk, with their
-    /// addresses.
-    async fn eligible_voters(
-        &self,
-        to: Option<NodeId>,
-        until: Instant,
-    ) -> Result<BTreeMap<NodeId, Member>, TransferError> {
-        let voters: BTreeMap<NodeId, Member> = {
-            let metrics = self.handle.raft().server_metrics();
-            let metrics = metrics.borrow_watched();
-            let members = metrics.membership_config.membership();
-            let others = members.voter_ids().filter(|id| *id != self.handle.node());
-            let wanted = others.filter(|id| to.is_none_or(|to| to == *id));
-            wanted
-                .filter_map(|id| Some((id, members.get_node(&id)?.clone())))
-                .collect()
-        };
-        if let Some(to) = to
-            && voters.is_empty()
-        {
-            return Err(TransferError::NotVoter { to });
-        }
-        loop {
-            let queries = voters.iter().map(async |(id, member)| {
-                let disk = self.query_disk_state(*id, member).await;
-                (*id, member, disk)
-            });
-            let disk_states = join_all(queries).await;
-            let mut eligible = BTreeMap::new();
-            for &(peer, member, disk) in &disk_states {
-                match check_successor(disk) {
-                    Ok(()) => {
-                        eligible.insert(peer, member.clone());
-                    }
-                    Err(reason) => tracing::debug!(%peer, reason, "voter cannot take over"),
-                }
-            }
-            if !eligible.is_empty() {
-                return Ok(eligible);
-            }
-            // Retry only if a voter did not reply, because it may be faster next time. A disk state
-            // does not change that quickly.
-            let silent = disk_states.iter().any(|(_, _, disk)| disk.is_none());
-            if !silent || until <= Instant::now() {
-                let why = disk_states.iter().filter_map(|(id, _, disk)| {
-                    Some(format!("node {id} {}", check_successor(*disk).err()?))
-                });
-                return Err(TransferError::NoEligibleVoter {
-                    why: join_reasons(why.collect()),
-                });
-            }
-        }
-    }
-
-    /// Returns a voter's disk state, or `None` if it does not reply promptly.
-    async fn query_disk_state(&self, id: NodeId, member: &Member) -> Option<DiskState> {
-        let deadline = Instant::now() + self.handle.timing().reply_time();
-        let status = self.handle.status_of(id, member, deadline).await;
-        if status.is_none() {
-            // A call fails immediately if the connection is down. Wait, so that the caller does not
-            // spin.
-            tokio::time::sleep_until(deadline).await;
-        }
-        status.map(|status| status.disk)
-    }
-
-    /// Waits until one of these voters has the last entry on its disk. Returns that voter and the
-    /// entry.
-    async fn wait_for_caught_up_voter(
-        &self,
-        eligible: &BTreeMap<NodeId, Member>,
-        until: Instant,
-    ) -> Option<(NodeId, Option<LogId>)> {
-        let mut changes = self.handle.raft().data_metrics();
-        loop {
-            let found = {
-                let metrics = changes.borrow_watched();
-                let last = metrics.last_log;
-                let matched = metrics.replication.iter().flatten();
-                let mut ready =
-                    matched.filter(|(id, matched)| eligible.contains_key(id) && **matched == last);
-                ready.next().map(|(id, _)| (*id, last))
-            };
-            if found.is_some() {
-                return found;
-            }
-            timeout_at(until, changes.changed()).await.ok()?.ok()?;
-        }
-    }
-
     /// Asks `to` to start an election, and returns the new leader.
     pub(in crate::consensus) async fn transfer_to(
         &self,
         leadership: Leadership,
         to: NodeId,
-        eligible: &BTreeMap<NodeId, Member>,
+        member: &Member,
         last: Option<LogId>,
     ) -> Result<NodeId, TransferError> {
         let refused = |reason: String| Err(TransferError::Refused { to, reason });
-        let Some(member) = eligible.get(&to) else {
-            return refused("the node is not a member".to_owned());
-        };
         let vote = self.handle.vote();
         let request = TransferLeaderRequest::new(vote, to, last);
         // The successor may wait for its own disk before it replies.
@@ -353,11 +245,4 @@ impl LeaderTransfer {
         }
         Err(TransferError::NoNewLeader { to, within })
     }
-}
-
-fn join_reasons(why: Vec<String>) -> String {
-    if why.is_empty() {
-        return "the cluster has only one voter".to_owned();
-    }
-    why.join(", ")
 }

@@ -1,5 +1,5 @@
-//! Observes the cluster: member status, Raft progress, a stalled quorum, replica divergence, and
-//! peer and leader events.
+//! Observes the cluster: member status, Raft progress, a stalled quorum, failed peer connections,
+//! replica divergence, and peer and leader events.
 //!
 //! [`Monitor`] owns the load samples, and holds the other sources of this node's status: the disk,
 //! the log size and the highest supported feature level.
@@ -10,6 +10,7 @@
 mod cluster_status;
 pub(super) mod divergence;
 mod leader_events;
+mod peer_connections;
 mod peer_events;
 mod poll;
 pub(super) mod progress;
@@ -20,6 +21,7 @@ mod tls_check;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use self::peer_connections::FailedConnections;
 use self::quorum_stall::QuorumStall;
 use self::sentinels::Sentinels;
 use self::tls_check::TlsCheck;
@@ -43,6 +45,7 @@ pub(crate) struct Monitor {
     /// The members whose latest status reported a stalled disk. Each poll refreshes it.
     stalled: Mutex<BTreeSet<NodeId>>,
     quorum_stall: QuorumStall,
+    failed_connections: Mutex<FailedConnections>,
     pub(crate) history: LoadHistory,
     sentinels: Sentinels,
     tls_check: tokio::sync::Mutex<TlsCheck>,
@@ -66,6 +69,7 @@ impl Monitor {
             recent,
             stalled: Mutex::default(),
             quorum_stall: QuorumStall::default(),
+            failed_connections: Mutex::default(),
             history: LoadHistory::default(),
             sentinels: Sentinels::default(),
             tls_check: tokio::sync::Mutex::default(),

@@ -1,10 +1,11 @@
 //! Polls the status of every member. Each round updates the measured latency, extends the load
-//! history, logs changes of availability, and checks for divergence and for a stalled quorum.
+//! history, logs changes of availability, and checks for divergence, a stalled quorum and failed
+//! peer connections.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use highwater_common::health::Failure;
 use tokio::time::{Instant, sleep};
 use tracing::{Level, debug};
@@ -36,8 +37,12 @@ impl Monitor {
             if let Some(diverged) = self.check_divergence(&view) {
                 return diverged;
             }
-            self.check_quorum_stall(&view, Instant::now() + INTERVAL)
-                .await;
+            let deadline = Instant::now() + INTERVAL;
+            join(
+                self.check_quorum_stall(&view, deadline),
+                self.check_connections(&view, deadline),
+            )
+            .await;
         }
     }
 

@@ -53,9 +53,11 @@ impl Monitor {
         self.quorum_stall.is_lasting()
     }
 
-    /// Returns whether this node is in contact with a leader whose quorum can write.
+    /// Returns whether this node can send requests to a leader whose quorum can write.
     pub(crate) fn has_working_leader(&self) -> bool {
-        self.handle.has_leader_contact() && !self.is_quorum_stalled()
+        self.handle.has_leader_contact()
+            && !self.handle.is_leader_unreachable()
+            && !self.is_quorum_stalled()
     }
 
     /// Updates the stall after a poll of the members.

@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use super::crashes::InboundConnection;
 use super::messages::{
-    BootInfo, Call, ClusterView, CommitPoint, Comparison, ForwardReply, NodeStatus, PeerIdentity,
-    PeerRefusal, ReadIndexReply, Reply, Verdict,
+    BootInfo, Call, ClusterView, CommitPoint, Comparison, Connectivity, ForwardReply, NodeStatus,
+    PeerIdentity, PeerRefusal, ReadIndexReply, Reply, Verdict,
 };
 use crate::store::{SnapshotFile, SnapshotInbox};
 use crate::telemetry::trace::Span;
@@ -87,7 +87,7 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
         pending()
     }
 
-    /// Records an accepted connection from the peer for crash detection, until the result is dropped.
+    /// Records an accepted connection from the peer, until the result is dropped.
     fn register_connection(&self, _peer: NodeId) -> Option<InboundConnection> {
         None
     }
@@ -149,6 +149,11 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
 
     /// Returns this node's status.
     fn status(&self) -> NodeStatus;
+
+    /// Returns the state of this node's peer connections.
+    fn connectivity(&self) -> Connectivity {
+        Connectivity::default()
+    }
 
     /// Returns this node's leader priority.
     fn leader_priority(&self) -> u32 {

@@ -92,8 +92,18 @@ enum State {
     Connecting,
     /// The connection is open.
     Up(Arc<Channel>),
-    /// The last attempt failed for this reason. Further attempts follow.
-    Down(Arc<str>),
+    /// Every attempt from `since` on has failed, the last one for this reason. Further attempts
+    /// follow.
+    Down { reason: Arc<str>, since: Instant },
+}
+
+impl State {
+    fn down_since(&self) -> Option<Instant> {
+        match self {
+            Self::Down { since, .. } => Some(*since),
+            Self::Connecting | Self::Up(_) => None,
+        }
+    }
 }
 
 /// The outcome of a comparison of histories that lets a link connect.
@@ -183,8 +193,13 @@ impl Link {
         match *self.state.borrow() {
             State::Connecting => None,
             State::Up(_) => Some(true),
-            State::Down(_) => Some(false),
+            State::Down { .. } => Some(false),
         }
+    }
+
+    /// Returns the time for which every attempt has failed, or `None` unless the last one did.
+    pub(super) fn down_for(&self) -> Option<Duration> {
+        Some(self.state.borrow().down_since()?.elapsed())
     }
 
     /// Returns the open channel. Waits only while reachability is unknown, which lasts at most one
@@ -197,7 +212,7 @@ impl Link {
         // An error means that the reconnect task has stopped, so its last state no longer applies.
         let reason = match known.as_deref() {
             Ok(State::Up(channel)) => return Ok(Arc::clone(channel)),
-            Ok(State::Down(reason)) => Arc::clone(reason),
+            Ok(State::Down { reason, .. }) => Arc::clone(reason),
             Ok(State::Connecting) | Err(_) => "this node is shutting down".into(),
         };
         Err(NotConnected { reason })
@@ -240,7 +255,11 @@ impl Reconnector {
             };
             match down {
                 Some(reason) => {
-                    self.state.send_replace(State::Down(reason.into()));
+                    let since = self.state.borrow().down_since();
+                    self.state.send_replace(State::Down {
+                        reason: reason.into(),
+                        since: since.unwrap_or_else(Instant::now),
+                    });
                     let pause = self.retry.next().unwrap_or(self.limits.retry_max);
                     // Two nodes that reject each other's process must not redial without a pause.
                     sleep(pause / 4).await;

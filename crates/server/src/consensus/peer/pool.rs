@@ -3,7 +3,7 @@
 //! A call, such as a batch forwarded to the leader, is sent on the peer's `Link` and served by that
 //! peer's RPC server. A failed call is always classified as either not sent or of unknown outcome.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
@@ -223,6 +223,22 @@ impl Peers {
         let links = self.links();
         let known = |(id, (_, link)): (&NodeId, &(Member, Arc<Link>))| Some((*id, link.is_up()?));
         links.iter().filter_map(known).collect()
+    }
+
+    /// Returns the peers to which this node has an open connection.
+    pub(crate) fn reachable(&self) -> BTreeSet<NodeId> {
+        let links = self.reachability().into_iter();
+        links
+            .filter_map(|(id, is_up)| is_up.then_some(id))
+            .collect()
+    }
+
+    /// Returns the time for which every attempt to connect to a peer has failed, or `None` unless
+    /// the last one did.
+    pub(crate) fn down_for(&self, id: NodeId) -> Option<Duration> {
+        let links = self.links();
+        let (_, link) = links.get(&id)?;
+        link.down_for()
     }
 
     /// Opens a dedicated link to this peer, outside the pool.

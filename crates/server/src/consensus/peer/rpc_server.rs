@@ -134,6 +134,7 @@ async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Repl
             None => failed("raft has stopped"),
         },
         Call::LeaderPriority => Reply::LeaderPriority(service.leader_priority()),
+        Call::Connectivity => Reply::Connectivity(service.connectivity()),
         Call::Sentinel => Reply::Sentinel(service.sentinel_addresses()),
         Call::Clock => Reply::Clock {
             unix_ms: host::unix_ms(),

@@ -24,6 +24,9 @@ pub(crate) enum ReadError {
     /// No leader was confirmed, or its read index was not applied, before the deadline.
     #[error("timed out waiting for a leader to confirm the read")]
     NoLeader,
+    /// This node hears from the leader, but cannot ask it to confirm the read.
+    #[error("this node cannot connect to the leader")]
+    LeaderUnreachable,
     /// The read was queued behind others until its deadline.
     #[error("the read timed out in this node's queue")]
     Overloaded,

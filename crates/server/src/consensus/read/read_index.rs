@@ -60,6 +60,9 @@ impl Reads {
             }
             self.handle.wait_for_change(&mut changes).await;
         }
+        if self.handle.is_leader_unreachable() {
+            return Err(ReadError::LeaderUnreachable);
+        }
         Err(ReadError::NoLeader)
     }
 

@@ -145,9 +145,9 @@ async fn transfer_whose_reply_is_lost_has_an_unknown_outcome() {
     };
     let (socket, address) = free_socket().await;
     let to = id(2);
-    let eligible = BTreeMap::from([(to, member(2, address))]);
+    let member = member(2, address);
 
-    let transfer = leader.transfer.transfer_to(leadership, to, &eligible, None);
+    let transfer = leader.transfer.transfer_to(leadership, to, &member, None);
     let (result, _connection) =
         tokio::join!(with_timeout(transfer), silent_peer(&socket, Purpose::Calls));
 
@@ -200,12 +200,17 @@ async fn transfer_request_without_the_current_vote_is_rejected() {
 async fn transfer_that_is_no_longer_needed_keeps_the_leader() {
     let cluster = cluster(3);
     let nodes = cluster.start(Retention::default()).await;
-    sequence(&nodes, "p").await;
-    let leader = &stored_leader(&nodes).await.consensus;
+    let grant = sequence(&nodes, "p").await;
+    let node = stored_leader(&nodes).await;
+    let leader = &node.consensus;
     let before = leader.leadership();
 
     let result = leader.transfer.transfer_leader_if(None, || false).await;
 
     assert_eq!(result, Err(TransferError::NotNeeded));
     assert_eq!(leader.leadership(), before);
+    assert!(
+        node.propose(vec![grant]).await,
+        "the transfer did not release the proposal lock"
+    );
 }

@@ -15,10 +15,10 @@ use super::*;
 use crate::codec;
 use crate::consensus::peer::append::{Append, AppendReply};
 use crate::consensus::peer::messages::{
-    CachedLease, CachedReplies, CachedReply, Call, DurablePosition, ForwardReply, Hello,
-    HelloReply, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal, LevelReply, MemberReply,
-    PROTOCOL_VERSION, PeerHello, PeerIdentity, PeerRefusal, PositionsReply, Probe, ProbeReply,
-    Purpose, Reply, ValueUse,
+    CachedLease, CachedReplies, CachedReply, Call, Connectivity, DurablePosition, ForwardReply,
+    Hello, HelloReply, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal, LevelReply,
+    MemberReply, PROTOCOL_VERSION, PeerHello, PeerIdentity, PeerRefusal, PositionsReply, Probe,
+    ProbeReply, Purpose, Reply, ValueUse,
 };
 use crate::consensus::peer::snapshot_transfer::{SnapshotHeader, SnapshotReply};
 use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, MemberRefusal, MemberView};
@@ -618,6 +618,19 @@ fn positions_query_encoding_is_stable() {
     assert_encoding(
         &Reply::Positions(PositionsReply::DiskFull),
         "11000000 02000000",
+    );
+}
+
+#[test]
+fn connectivity_encoding_is_stable() {
+    assert_encoding(&Call::Connectivity, "11000000");
+    let connectivity = Connectivity {
+        is_connected_to_quorum: true,
+        unreachable: [id(3)].into(),
+    };
+    assert_encoding(
+        &Reply::Connectivity(connectivity),
+        "12000000 01 0100000000000000 0300000000000000",
     );
 }
 

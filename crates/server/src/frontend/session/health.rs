@@ -48,6 +48,10 @@ impl ClientSession {
                 | NotReady::SharedPeerAddress,
             ) => return Ok(()),
             Err(NotReady::NoLeader) => (ProblemCode::NoLeader, "this node cannot reach a leader"),
+            Err(NotReady::LeaderUnreachable) => (
+                ProblemCode::NoLeader,
+                "this node cannot connect to the leader",
+            ),
             Err(NotReady::QuorumStalled) => (
                 ProblemCode::NoLeader,
                 "too few voters can write to their disks",

@@ -4,7 +4,6 @@
 use highwater_history::Line;
 
 use super::CheckedRun;
-use crate::sim::minority::PAUSE_MAX;
 
 pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String> {
     let unfinished = run.unfinished.as_ref();
@@ -13,11 +12,11 @@ pub(super) fn violations(CheckedRun { run, .. }: &CheckedRun<'_>) -> Vec<String>
         .into_iter()
         .collect();
     if let Some(outcome) = &run.seen.minority
-        && outcome.longest_pause > PAUSE_MAX
+        && outcome.longest_pause > outcome.pause_max
     {
         violations.push(format!(
-            "I10: a connected majority with working disks granted nothing for {PAUSE_MAX:?}: {:?}",
-            outcome.victims
+            "I10: a connected majority with working disks granted nothing for {:?}: {:?}",
+            outcome.longest_pause, outcome.victims
         ));
     }
     if !run.seen.lines.iter().any(Line::is_grant) {

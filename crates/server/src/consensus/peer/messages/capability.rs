@@ -10,6 +10,7 @@ pub(crate) enum Capability {
     Sentinel,
     AutoPromote,
     Positions,
+    Connectivity,
 }
 
 /// The major and minor number of a release.
@@ -21,6 +22,7 @@ impl Capability {
             Self::LeaderPriority => (0, 2),
             Self::Sentinel | Self::AutoPromote => (0, 3),
             Self::Positions => (0, 6),
+            Self::Connectivity => (0, 8),
         }
     }
 
@@ -50,7 +52,9 @@ mod tests {
 
     #[test]
     fn only_earlier_releases_lack_a_capability() {
-        let released = ["0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"];
+        let released = [
+            "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0",
+        ];
         let later = [env!("CARGO_PKG_VERSION"), "0.10.0", "1.0.0-rc.1"];
         let versions = [&released[..], &later].concat();
         let lacking = |capability: Capability| -> Vec<&str> {
@@ -63,6 +67,7 @@ mod tests {
         assert_eq!(lacking(Capability::LeaderPriority), ["0.1.0"]);
         assert_eq!(lacking(Capability::Sentinel), ["0.1.0", "0.2.0"]);
         assert_eq!(lacking(Capability::AutoPromote), ["0.1.0", "0.2.0"]);
-        assert_eq!(lacking(Capability::Positions), released);
+        assert_eq!(lacking(Capability::Positions), released[..5]);
+        assert_eq!(lacking(Capability::Connectivity), released);
     }
 }

@@ -29,7 +29,7 @@ pub(crate) use self::leader::{
     LeaderReply, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal, LevelReply, MemberReply,
 };
 pub(crate) use self::membership::{MemberChange, MemberChangeOutcome, MemberRefusal};
-pub(crate) use self::status::{ClusterView, LogStatus, MemberView, NodeStatus};
+pub(crate) use self::status::{ClusterView, Connectivity, LogStatus, MemberView, NodeStatus};
 use crate::formats::{LeadershipFormat, LogIdFormat, VoteFormat};
 use crate::table::{BatchResult, FeatureLevel};
 use crate::telemetry::trace::Span;
@@ -118,6 +118,8 @@ pub(crate) enum Call {
         /// Milliseconds until the caller's deadline.
         left_ms: u32,
     },
+    /// Requests the state of the peer's connections. Requires [`Capability::Connectivity`].
+    Connectivity,
 }
 
 /// The reply to a [`Call`].
@@ -168,6 +170,8 @@ pub(crate) enum Reply {
     },
     /// Reply to [`Call::Positions`].
     Positions(PositionsReply),
+    /// Reply to [`Call::Connectivity`].
+    Connectivity(Connectivity),
 }
 
 /// The result of a forwarded batch.

@@ -1,6 +1,6 @@
 //! The status of one node and of the whole cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::health::{Failure, Lag, Voters};
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,15 @@ pub(crate) struct NodeStatus {
     pub(crate) insecure: bool,
     /// The recent load.
     pub(crate) load: Load,
+}
+
+/// The state of a node's peer connections.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Connectivity {
+    /// Whether the node has connections in both directions with a quorum of the voters.
+    pub(crate) is_connected_to_quorum: bool,
+    /// The members to which the node cannot connect.
+    pub(crate) unreachable: BTreeSet<NodeId>,
 }
 
 /// The size of a node's log.

@@ -24,8 +24,9 @@ use openraft::ServerState;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use self::quorum::{QuorumPoll, is_quorum};
+use self::quorum::QuorumPoll;
 use super::Reads;
+use crate::consensus::handle::is_quorum;
 use crate::consensus::peer::messages::{Call, Reply};
 use crate::consensus::pipeline::{Pipeline, Step};
 #[cfg(test)]

@@ -12,6 +12,7 @@ use futures::stream::FuturesUnordered;
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout};
 
+use crate::consensus::handle::is_quorum;
 use crate::types::{Leadership, NodeId};
 
 /// After this time a round asks all voters again, because others may have become faster.
@@ -89,12 +90,6 @@ async fn collect<A: Future<Output = Option<Leadership>>>(
         debug_assert!(is_first_reply, "a round must ask node {peer} only once");
     }
     Some(confirmed)
-}
-
-/// Returns whether `nodes` hold a majority of each voter set. A joint membership has two sets.
-pub(super) fn is_quorum(nodes: &BTreeSet<NodeId>, voters: &[BTreeSet<NodeId>]) -> bool {
-    let has_majority = |set: &BTreeSet<NodeId>| set.len() < 2 * set.intersection(nodes).count();
-    voters.iter().all(has_majority)
 }
 
 #[cfg(test)]

@@ -79,10 +79,12 @@ fn service_errors() -> Vec<ServiceError> {
         SubmitError::DiskFull.into(),
         SubmitError::DiskStuck.into(),
         SubmitError::NoLeader.into(),
+        SubmitError::LeaderUnreachable.into(),
         SubmitError::Stopping.into(),
         SubmitError::TimedOut.into(),
         SubmitError::LeaderLost.into(),
         ReadError::NoLeader.into(),
+        ReadError::LeaderUnreachable.into(),
         ReadError::Overloaded.into(),
         ReadError::Stopped.into(),
     ]

@@ -7,8 +7,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, MemberBody, MemberRole, PeerTlsFailureBody, TransferBody,
-    TransferredBody,
+    ClusterBody, ClusterStatusBody, MemberBody, MemberRole, PeerConnectionFailureBody,
+    PeerTlsFailureBody, TransferBody, TransferredBody,
 };
 use serde::Deserialize;
 
@@ -48,6 +48,12 @@ pub(crate) async fn show(
             reason: reason.clone(),
         });
     let peer_tls_failures = failures.collect();
+    let failures = status.connection_failures.iter();
+    let failures = failures.map(|(node, sources)| PeerConnectionFailureBody {
+        node: node.get(),
+        unreachable_from: sources.iter().copied().map(NodeId::get).collect(),
+    });
+    let peer_connection_failures = failures.collect();
     let restore_wait = status.restore_wait.as_ref();
     let restore_wait = restore_wait.map(|wait| format!("{wait}; {}", wait.advice()));
     let cluster = describe(status);
@@ -57,6 +63,7 @@ pub(crate) async fn show(
         restore,
         restore_wait,
         peer_tls_failures,
+        peer_connection_failures,
     }))
 }
 
@@ -88,6 +95,7 @@ pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
         Err(NotReady::Draining) => "draining\n",
         Err(NotReady::DiskStuck) => "disk does not answer\n",
         Err(NotReady::NoLeader) => "no leader\n",
+        Err(NotReady::LeaderUnreachable) => "no leader: this node cannot connect to the leader\n",
         Err(NotReady::QuorumStalled) => "no quorum: too few voters can write to their disks\n",
         Err(NotReady::DiskFull) => "disk full\n",
         Err(NotReady::Joining) => "joining\n",

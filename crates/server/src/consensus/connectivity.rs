@@ -1,0 +1,72 @@
+//! The directions in which this node is connected to its peers.
+//!
+//! Two nodes have a connection in each direction, and a firewall can block one of them. A leader
+//! replicates over the connections that it opens, and its followers forward requests over those
+//! that they open. Two nodes are therefore *connected* only if both connections are open.
+//!
+//! Invariant: these facts only choose a successor, decide readiness and explain errors. No election
+//! and no guarantee of safety depends on them.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+
+use super::handle::{Leader, RaftHandle, is_quorum};
+use super::peer::messages::{Call, Connectivity, Reply};
+use crate::types::{Member, NodeId};
+
+impl RaftHandle {
+    /// Returns whether this node's own connections reach a quorum, so that it can win an election
+    /// and replicate.
+    pub(super) fn reaches_quorum(&self) -> bool {
+        self.forms_quorum_with(self.peers().reachable())
+    }
+
+    /// Returns whether this node is connected to a quorum, which could then serve requests with
+    /// this node as the leader.
+    pub(super) fn is_connected_to_quorum(&self) -> bool {
+        let mut connected = self.peers().reachable();
+        connected.retain(|id| self.peers().crashes().has_connection_from(*id));
+        self.forms_quorum_with(connected)
+    }
+
+    fn forms_quorum_with(&self, mut nodes: BTreeSet<NodeId>) -> bool {
+        nodes.insert(self.node());
+        is_quorum(&nodes, self.membership().membership().get_joint_config())
+    }
+
+    /// Returns whether this node hears from its leader, but cannot connect to it to forward
+    /// requests. A leader that has exited falls silent before this holds.
+    pub(crate) fn is_leader_unreachable(&self) -> bool {
+        let Leader::Remote(leader, _) = self.leader() else {
+            return false;
+        };
+        let Some(down_for) = self.peers().down_for(leader) else {
+            return false;
+        };
+        down_for >= self.timing().election_max() && self.has_leader_contact()
+    }
+
+    /// Returns this node's report for its peers.
+    pub(super) fn connectivity(&self) -> Connectivity {
+        let links = self.peers().reachability().into_iter();
+        Connectivity {
+            is_connected_to_quorum: self.is_connected_to_quorum(),
+            unreachable: (links.filter_map(|(id, is_up)| (!is_up).then_some(id))).collect(),
+        }
+    }
+
+    /// Queries the report of a node that has `Capability::Connectivity`. Returns `None` if the call
+    /// fails.
+    pub(super) async fn connectivity_of(
+        &self,
+        id: NodeId,
+        member: &Member,
+        deadline: Instant,
+    ) -> Option<Connectivity> {
+        match self.call(id, member, Call::Connectivity, deadline).await {
+            Ok(Reply::Connectivity(connectivity)) => Some(connectivity),
+            Ok(_) | Err(_) => None,
+        }
+    }
+}
