@@ -22,6 +22,21 @@ pub(super) fn tls_problems(status: &ClusterStatusBody) -> Vec<String> {
     problems.collect()
 }
 
+/// Describes the running members to which other members cannot connect.
+pub(super) fn connection_problems(status: &ClusterStatusBody) -> Vec<String> {
+    let problems = status.peer_connection_failures.iter().map(|failure| {
+        let node = failure.node;
+        let ids = failure.unreachable_from.iter().map(u64::to_string);
+        let ids = ids.collect::<Vec<_>>().join(", ");
+        let noun = match failure.unreachable_from.len() {
+            1 => "node",
+            _ => "nodes",
+        };
+        format!("{noun} {ids} cannot connect to node {node}")
+    });
+    problems.collect()
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum State {
@@ -81,8 +96,17 @@ impl Health {
     }
 
     /// Adds the peer certificates that would keep a node from reconnecting.
-    pub(super) fn with_tls(mut self, status: &ClusterStatusBody) -> Self {
-        for problem in tls_problems(status) {
+    pub(super) fn with_tls(self, status: &ClusterStatusBody) -> Self {
+        self.degraded_by(tls_problems(status))
+    }
+
+    /// Adds the peer connections that fail between running members.
+    pub(super) fn with_connections(self, status: &ClusterStatusBody) -> Self {
+        self.degraded_by(connection_problems(status))
+    }
+
+    fn degraded_by(mut self, problems: Vec<String>) -> Self {
+        for problem in problems {
             self.problems.push(problem);
             self.health = self.health.max(State::Degraded);
         }

@@ -6,7 +6,7 @@ use highwater_common::wire::{ClusterBody, ClusterStatusBody, MemberDisk, MemberR
 use serde::Serialize;
 
 use crate::cli::error::Exit;
-use crate::cli::health::{Health, tls_problems};
+use crate::cli::health::{Health, connection_problems, tls_problems};
 
 /// The decision and the vote count behind it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -57,6 +57,29 @@ impl CanStop {
         self
     }
 
+    /// Rejects the stop unless a remaining voter is connected to a quorum of the remaining voters.
+    pub(super) fn with_connections(mut self, status: &ClusterStatusBody) -> Self {
+        let fails = |from: u64, to: u64| {
+            let mut failures = status.peer_connection_failures.iter();
+            failures.any(|failure| failure.node == to && failure.unreachable_from.contains(&from))
+        };
+        let voters = Voters::of(&status.cluster.members);
+        let remaining = || voters.available().filter(|id| *id != self.node);
+        let can_lead = |one| {
+            let connected = remaining().filter(|other| !fails(one, *other) && !fails(*other, one));
+            connected.count() >= voters.quorum()
+        };
+        if self.can_stop && !remaining().any(can_lead) {
+            self.can_stop = false;
+            self.verdict = CANNOT_STOP;
+            self.reason = format!(
+                "no connected quorum would remain; {}",
+                connection_problems(status).join("; ")
+            );
+        }
+        self
+    }
+
     pub(super) fn text(&self) -> String {
         format!("node {} {}: {}", self.node, self.verdict, self.reason)
     }
@@ -98,7 +121,7 @@ fn evaluate(node: u64, cluster: &ClusterBody) -> (bool, String) {
 #[cfg(test)]
 mod tests {
     use highwater_common::health::LAG_MAX;
-    use highwater_common::wire::{MemberBody, MemberRole};
+    use highwater_common::wire::{MemberBody, MemberRole, PeerConnectionFailureBody};
 
     use super::*;
 
@@ -194,6 +217,31 @@ mod tests {
 
         assert!(!decide(2, members.clone()).0);
         assert!(decide(4, members).0);
+    }
+
+    #[test]
+    fn node_cannot_stop_if_the_remaining_voters_are_not_connected() {
+        let status = ClusterStatusBody {
+            cluster: cluster(Some(1), three([Some(0); 3])),
+            restore: None,
+            restore_wait: None,
+            peer_tls_failures: Vec::new(),
+            peer_connection_failures: vec![PeerConnectionFailureBody {
+                node: 3,
+                unreachable_from: vec![2],
+            }],
+        };
+
+        let decisions = [1, 2, 3].map(|node| {
+            let decision = CanStop::of(node, &status.cluster).unwrap();
+            decision.with_connections(&status)
+        });
+
+        assert_eq!(
+            decisions[0].text(),
+            "node 1 cannot be stopped: no connected quorum would remain; node 2 cannot connect to node 3"
+        );
+        assert!(decisions[1].can_stop && decisions[2].can_stop);
     }
 
     #[test]

@@ -121,6 +121,7 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             let pin = connect.pin();
             pin.warn_of_mismatch(&status.cluster.cluster, output);
             let health = Health::of(&status.cluster).with_restore_wait(&status);
+            let health = health.with_connections(&status);
             if *check {
                 let health = health.with_restore(status.restore.as_ref());
                 let health = health.with_tls(&status);
@@ -134,7 +135,7 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
                 return Ok(Exit::Ok);
             };
             let decision = CanStop::of(node, &status.cluster).ok_or(CliError::NoMember { node })?;
-            let decision = decision.with_tls(&status);
+            let decision = decision.with_tls(&status).with_connections(&status);
             output.data(decision.text(), &decision)?;
             return Ok(decision.exit());
         }

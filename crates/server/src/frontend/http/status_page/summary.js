@@ -52,6 +52,11 @@ export function voting({ members }) {
     };
 }
 
+// Returns one sentence for each running member to which others cannot connect.
+function connectionFailures({ peer_connection_failures: failures = [] }) {
+    return failures.map(({ node, unreachable_from: ids }) => `${nodes(ids.map((id) => ({ id })))} cannot connect to node ${node}.`);
+}
+
 // Returns the reason why the cluster cannot grant ids, or "" if it can.
 export function outage(cluster) {
     if (cluster.restore_wait) {
@@ -80,7 +85,8 @@ export function health(cluster) {
         return ["bad", voting(cluster).isLost ? "Quorum lost" : "No leader"];
     }
     const isWell = (member) => member.reachable && member.disk === "fit" && !isSlow(member);
-    return cluster.members.every(isWell) && !voting(cluster).isCatchingUp ? ["ok", "Healthy"] : ["warn", "Degraded"];
+    const isConnected = connectionFailures(cluster).length === 0;
+    return cluster.members.every(isWell) && isConnected && !voting(cluster).isCatchingUp ? ["ok", "Healthy"] : ["warn", "Degraded"];
 }
 
 export function leader(cluster, events) {
@@ -101,13 +107,14 @@ export function loss(cluster) {
         silent.length && `${nodes(silent)} ${silent.length === 1 ? "is" : "are"} unreachable.`,
         stalled.length && `${nodes(stalled)} ${stalled.length === 1 ? "has a stalled disk" : "have stalled disks"}.`,
         isCatchingUp && "A voter is catching up.",
+        ...connectionFailures(cluster),
     ].filter(Boolean);
     const answering = failures.join(" ") || `All ${voters.length} voters are reachable.`;
     if (isLost) {
         return ["bad", "Quorum lost", `${answering} A quorum is ${quorum} of ${voters.length}.`];
     }
     if (spare === null) {
-        return ["warn", "Unknown", "No leader is available to report it."];
+        return ["warn", "Unknown", ["No leader is available to report it.", ...connectionFailures(cluster)].join(" ")];
     }
     if (voters.length === 1) {
         return ["warn", "None", "The cluster has only one voter."];
