@@ -1,4 +1,4 @@
-//! The public Rust API of releases 0.1.0 to 0.6.0. If this file stops compiling, so do programs
+//! The public Rust API of releases 0.1.0 to 0.7.0. If this file stops compiling, so do programs
 //! written against them.
 //!
 //! Add to it, but do not change or remove a line. A new variant of an enum or a new field of a
@@ -37,8 +37,8 @@ use highwater::client::{
     Consistency, Created, DEADLINE_MAX, DEADLINE_MIN, Download, FakeCluster, FakeFault,
     FenceReason, Grant, IDEMPOTENCY_KEY_BYTES_MAX as CLIENT_KEY_BYTES_MAX,
     IdempotencyKey as ClientKey, IdempotencyKeyError as ClientKeyError, Ids, ListQuery,
-    MemberChange, Members, NODES_MAX, NextError, NodeUrl, OpenError, Reads, Run, Sequence,
-    SequenceBuilder, Setback, SetbackReason, Spread, Tokens, TrustError,
+    MemberChange, Members, NODES_MAX, NextError, NodeUrl, OpenError, Reads, ReserveError, Run,
+    Sequence, SequenceBuilder, Setback, SetbackReason, Spread, Tokens, TrustError,
 };
 #[cfg(fuzzing)]
 use highwater::fuzzing::{
@@ -838,4 +838,20 @@ functions_returning! {
     Changes::create(Changes<'_>, &SequenceName, &CreateBody) -> Result<(ChangeStatus, SequenceStatusBody), ClientError>;
     Changes::import_with_status(Changes<'_>, &[ImportBody]) -> Result<(ChangeStatus, Vec<ImportedBody>), ClientError>;
     Members::apply(Members<'_>, MemberChange) -> Result<ChangeStatus, ClientError>;
+}
+
+// Added in release 0.7.0
+
+traits! {
+    ReserveError: Error, From<OpenError>, Send, Sync;
+}
+
+// `ReserveError` is not exhaustive, so it may gain variants.
+const _: ReserveError = ReserveError::MaxAge;
+
+functions! {
+    ReserveError::Open(OpenError) -> ReserveError;
+    ClientBuilder::reserve(ClientBuilder, Duration) -> ClientBuilder;
+    SequenceBuilder::open_with_reserve(SequenceBuilder<'_>, Duration) -> Result<Sequence, ReserveError>;
+    Sequence::remaining_time(&Sequence) -> Option<Duration>;
 }

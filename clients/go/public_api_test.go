@@ -1,4 +1,4 @@
-// The names and types of releases 0.3.0 to 0.6.0. If this file stops compiling, so do programs written against them.
+// The names and types of releases 0.3.0 to 0.7.0. If this file stops compiling, so do programs written against them.
 // Add to it, but do not change or remove a line.
 
 package highwater_test
@@ -81,4 +81,12 @@ func _(config Config, options SequenceOptions) {
 	_ = []**time.Duration{&config.MaxAge, &options.MaxAge}
 	_ = []*int{&options.RangeMin, &options.RangeMax}
 	_ = map[SequenceOptions]bool{}
+}
+
+// Added in release 0.7.0
+
+var _ func(time.Duration) *time.Duration = Outage
+
+func _(config Config, options SequenceOptions) {
+	_ = []**time.Duration{&config.Reserve, &options.Reserve}
 }

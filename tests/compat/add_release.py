@@ -2,8 +2,8 @@
 
     python3 tests/compat/add_release.py BINARY clients
 
-The binary must be that of the release, and the clients must be in its source tree. Each line of interface.txt starts
-with the first release that listed it. No line is ever changed or removed.
+It needs root and PostgreSQL. The binary must be that of the release, and the clients must be in its source tree. Each
+line of interface.txt starts with the first release that listed it. No line is ever changed or removed.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from list_interface import list_interface
 
 COMPAT = Path(__file__).parent
 INTERFACE = COMPAT / "interface.txt"
-PRIVATE_NETWORK = ["unshare", "--user", "--map-root-user", "--net"]
-SQL_SCRIPTS = ["clients/postgres/*.sql", "examples/migrate/*.sql"]
+PRIVATE_NETWORK = ["unshare", "--net"]
+# The scripts that users run. Only `highwater postgres` runs the others, so they may move.
+SQL_SCRIPTS = ["clients/postgres/highwater.sql", "clients/postgres/stand_in.sql", "examples/migrate/*.sql"]
 
 
 def add_facts(release: str, facts: set[str]) -> None:

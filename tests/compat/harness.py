@@ -50,7 +50,7 @@ class Highwater:
     def __init__(self, binary: Path, directory: Path) -> None:
         self.binary = binary.resolve()
         self.directory = directory
-        self.env = {name: value for name, value in os.environ.items() if not name.startswith("HIGHWATER_")}
+        self.env = {name: value for name, value in os.environ.items() if not name.startswith(("HIGHWATER_", "PG"))}
 
     def run(self, command: str, **env: str) -> subprocess.CompletedProcess[str]:
         """Runs a command. Its arguments are separated by spaces."""

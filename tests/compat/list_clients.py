@@ -29,6 +29,7 @@ VARIABLES = [
     ("HIGHWATER_TOKEN_FILE", None),
     ("HIGHWATER_CA_CERT", "https://x:1"),
     ("HIGHWATER_CLUSTER_ID", None),
+    ("HIGHWATER_RESERVE", None),
 ]
 
 

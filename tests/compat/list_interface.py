@@ -22,12 +22,13 @@ from typing import Any
 from harness import Facts, Highwater, items, wait_until
 from list_clients import java_client, python_client
 from list_protocols import protocols
+from postgres_server import running_postgres
 
 # Hidden flags, aliases and other spellings that the list of options in the help does not show.
 OTHER_SPELLINGS = """
 serve --end-with-stdin; token create --name x; chaos --plant idle; serve --log-level warning; config show
 sequence get; sequence ls; sequence delete; sequence rm; member ls; member rm; token get; token ls
---url http://x --token-file f --ca-cert f lease; agent --max-age 0
+--url http://x --token-file f --ca-cert f lease; agent --max-age 0; agent --reserve 0; agent --reserve 15m
 """
 
 CONFIG_LINES = """
@@ -115,9 +116,28 @@ sequence import odd.csv counter.csv --same-sequences
 sequence import odd.csv even.csv --same-sequences --merge-shards --margin 100; sequence import counter.csv --merge-shards
 sequence import settings.csv; sequence export p --move; sequence export missing
 lease p --cluster-id 11111111111111111111111111111111; sequence show p --cluster-id 11111111111111111111111111111111
+errors shard_conflict; agent --listen 127.0.0.1:0 --reserve 15m --max-age 1s
 wait; lease p --timeout 1ms; lease p --ca-cert bad.csv
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
 serve --heartbeat-ms 5; serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir node-1
+"""
+
+SHARD_SCHEMA = """
+CREATE TABLE photos (id bigserial); CREATE TABLE events (id serial); CREATE TABLE jobs (id serial);
+COMMENT ON SEQUENCE jobs_id_seq IS 'highwater: local'
+"""
+# Run in order against the database `shard`, which has that schema.
+SHARD_COMMANDS = """
+postgres check shard; postgres convert shard --dry-run; postgres convert shard
+postgres convert shard --reserve 1m --max-age 1s; postgres convert shard --table missing --yes
+postgres check user=missing; postgres check port=1
+postgres convert options=-cdefault_transaction_read_only=on --yes
+postgres convert shard --table events --sequence ordered --max-age 1s --margin 100 --no-switch --yes
+postgres convert shard --table events --sequence ordered --max-age 1s --lock-timeout 5s --listener-sslmode disable --yes
+postgres convert shard --skip events --reserve 1h --yes; postgres convert shard --table photos --reserve 1m --dry-run
+postgres convert shard --dry-run; postgres check shard --table photos --skip events
+postgres discard shard; postgres discard shard --sequence ordered; postgres discard shard --sequence missing
+postgres check postgres; postgres detach shard --yes; postgres detach shard --force; postgres detach shard --force --yes
 """
 
 REQUESTS: list[tuple[str, str, Any]] = [
@@ -168,6 +188,7 @@ LEASE_HEADERS = [
     {"Idempotency-Key": "hedged", "Highwater-Hedged": "false"},
     {"Idempotency-Key": "hedged", "Highwater-Hedged": "true"},
     {"Idempotency-Key": '""'},
+    {"Highwater-Optional": "true"},
 ]
 
 
@@ -271,8 +292,12 @@ def routes(document: dict[str, Any]) -> Facts:
 
 
 def error_codes(highwater: Highwater) -> Facts:
-    for error in highwater.json("errors")["errors"]:
+    errors = highwater.json("errors")
+    yield from fields("run highwater errors: stdout ", errors)
+    for error in errors["errors"]:
         yield f"error {error['code']}: {error['status']} {error['outcome']}"
+    for error in errors["cli_errors"]:
+        yield from (f"cli error {error['code']}: exit {code}" for code in error["exits"])
 
 
 def run_command(highwater: Highwater, command: str, **env: str) -> Facts:
@@ -284,7 +309,11 @@ def run_command(highwater: Highwater, command: str, **env: str) -> Facts:
     for error in errors:
         yield from fields("run stderr ", error)
     for line in result.stdout.splitlines():
-        yield from fields(f"run highwater {' '.join(command.split()[:2])}: stdout ", json.loads(line))
+        subject = f"run highwater {' '.join(command.split()[:2])}: stdout "
+        output = json.loads(line)
+        yield from fields(subject, output)
+        if command.startswith("postgres convert"):
+            yield from (f"{subject}.sequences[].action = {planned['action']}" for planned in output["sequences"])
 
 
 def requests(highwater: Highwater, server: str, url: str, cases: list[tuple[str, str, Any]]) -> Facts:
@@ -358,6 +387,21 @@ def add_prepared_host(highwater: Highwater) -> Facts:
     yield from run_command(highwater, "cluster prepare b.example --dir prepared --update")
 
 
+def shards(highwater: Highwater) -> Facts:
+    """Runs `highwater postgres` against a real server. Each command gets the variables of that server and its node."""
+    highwater.json("token generate --out shards.token")
+    listeners = "--listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --postgres-listen 127.0.0.1:0"
+    serve = f"serve {listeners} --data-dir shards --admin-token-file shards.token --heartbeat-ms 500"
+    with highwater.spawn(serve, "shards.log"), running_postgres() as server:
+        server.create("shard", SHARD_SCHEMA)
+        ready = json.loads(wait_until("the node listens", lambda: highwater.read("shards/ready.json")))
+        url = f"http://{ready['api']}"
+        highwater.wait_until_ready(url)
+        node = {"HIGHWATER_URL": url, "HIGHWATER_TOKEN_FILE": "shards.token", "HIGHWATER_LISTENER": ready["postgres"]}
+        for command in items(SHARD_COMMANDS):
+            yield from run_command(highwater, command, **server.variables, **node, PGDATABASE="shard")
+
+
 def running_node(highwater: Highwater) -> Facts:
     """Starts a node with TLS, tokens and a learner, because some metrics and fields exist only then."""
     for command in ("token generate --out admin.token", "cert ca", "cert node 127.0.0.1 --name node"):
@@ -421,6 +465,7 @@ def list_interface(binary: Path, clients: Path) -> set[str]:
             error_codes,
             unreachable_nodes,
             protocols,
+            shards,
             running_node,
         ):
             facts.update(source(highwater))

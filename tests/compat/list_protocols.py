@@ -97,6 +97,11 @@ SELECT setval('"day:12"', 5); SELECT current_schema(); SELECT current_database()
 ALTER TABLE pt OWNER TO app; SET SESSION AUTHORIZATION DEFAULT
 SELECT nextval('pt') LIMIT $1 <- 1; SELECT nextval('twin')
 SELECT nextval('cached_postgres'); SELECT setval('cached_postgres', 50); SELECT setval('cached_postgres', 1)
+CREATE SEQUENCE pr START 3 INCREMENT 10; SELECT * FROM highwater_refill('pr', 1, 100, false)
+SELECT * FROM highwater_refill('"pr"', 5, 5, true); SELECT * FROM highwater_refill('pr', 1, $1, false) <- 7
+CREATE SEQUENCE narrow AS smallint; SELECT * FROM highwater_refill('narrow', 1, 100, false)
+SELECT * FROM highwater_refill('narrow', 4, 100, false); SELECT * FROM highwater_refill('missing', 1, 1, false)
+~SHOW highwater_cluster_id
 """
 LEAF = "/api/segment/get/day:2; /api/segment/get/missing"
 TINYID = "; ".join(

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from fixture_cluster import NODES, REDIS_ADDRESS, SINGLE, URLS, Cluster
+from fixture_shards import write_shards
 from harness import Highwater, wait_until
 from list_protocols import Mysql, connect
 
@@ -311,6 +312,9 @@ def main(binary: Path, output: Path) -> None:
         write_waiting_restore(Highwater(binary, directory / "waiting"), output / "waiting-restore.tar.xz")
         (directory / "in-place").mkdir()
         expected["reset"] = write_reset_cluster(Highwater(binary, directory / "in-place"), output / "reset.tar.xz")
+        (directory / "shards").mkdir()
+        write_shards(Highwater(binary, directory / "shards"))
+        write_archive(output / "shards.tar.xz", directory / "shards", "node", "admin.token", "*.sql", "keys.json")
         (directory / "expected.json").write_text(json.dumps(expected, indent=1))
         write_archive(output / "counter-rows.tar.xz", directory, "rows")
         write_archive(output / "margins.tar.xz", directory, "margins", "counters.csv")

@@ -1,4 +1,4 @@
-// The names and types of releases 0.2.0 to 0.6.0. If this file stops compiling, so do programs written against them.
+// The names and types of releases 0.2.0 to 0.7.0. If this file stops compiling, so do programs written against them.
 // It is only compiled, never run. Add to it, but do not change or remove a line.
 
 import { Client, Closed, Fenced, HighwaterError, Refused, Unavailable, UnknownOutcome } from "highwater-client";
@@ -103,3 +103,11 @@ any<IdRange>().toJSON?.() satisfies Record<string, unknown> | undefined;
 ({ maxAgeMs: any<number | undefined>() }) satisfies RangeOptions;
 ({ maxAgeMs: any<number | undefined>() }) satisfies ClientOptions;
 client.sequence("", { maxAgeMs: 0 }) satisfies Sequence;
+
+// Added in release 0.7.0
+
+({ reserveMs: any<number | undefined>() }) satisfies RangeOptions;
+({ reserveMs: any<number | undefined>() }) satisfies ClientOptions;
+client.sequence("", { reserveMs: 0 }) satisfies Sequence;
+any<FailedRefill>().bufferedSeconds satisfies number | undefined;
+({ sequence: "", buffered: 0 }) satisfies FailedRefill;

@@ -1,7 +1,7 @@
 """Checks on a real PostgreSQL server that the SQL scripts stay compatible with those in tests/compat/VERSION/sql.
 
 Each case also runs with a release's own scripts, so it states only what that release did. The commands are those of
-the manual of 0.6.0. Add to this file, but do not adapt a case to a new script.
+the manuals of 0.6.0 and 0.7.0. Add to this file, but do not adapt a case to a new script.
 """
 
 import shutil
@@ -18,10 +18,12 @@ from tools import ROOT
 RELEASES = sorted((ROOT / "tests/compat").glob("*/sql"))
 # The names that the manual documents. The other objects in the schema may change.
 PUBLIC_ROUTINES = ["next_id", "test_connection", "read_marks", "keep_tables", "switch_defaults", "drop_plan"]
+PUBLIC_ROUTINES += ["discard", "reserves", "inline_next_id", "repair_sequences"]
 PUBLIC_RELATIONS = ["plan", "final_marks", "counters", "capped"]
 # The exit code of psql after an error in a script that sets ON_ERROR_STOP.
 SCRIPT_FAILED = 3
 MARKS = "SELECT sequence, at_least, start, increment, max_value FROM highwater.plan"
+STAND_IN = "clients/postgres/stand_in.sql"
 NUMBER_SAFE_MAX = 2**53 - 1
 
 
@@ -279,9 +281,11 @@ class Scripts(Server):
         database = Database(self, scripts)
         database.install()
         database.psql("-f", "switch.sql", "-f", "plan.sql")
+        # Each column of a result has its own row, so that a function can gain columns.
         routines = """
-            SELECT proname, prokind, provolatile, pg_get_function_identity_arguments(oid), pg_get_function_result(oid)
-            FROM pg_proc WHERE pronamespace = 'highwater'::regnamespace AND proname = ANY (%s)"""
+            SELECT proname, prokind, provolatile, pg_get_function_identity_arguments(oid), result
+            FROM pg_proc, regexp_split_to_table(coalesce(pg_get_function_result(oid), ''), '[(),] ?') AS result
+            WHERE pronamespace = 'highwater'::regnamespace AND proname = ANY (%s)"""
         columns = """
             SELECT table_name, column_name, data_type FROM information_schema.columns
             WHERE table_schema = 'highwater' AND table_name = ANY (%s)"""
@@ -297,6 +301,22 @@ class Scripts(Server):
 
         self.assertEqual({name for name, *_ in released}, {*PUBLIC_ROUTINES, *PUBLIC_RELATIONS})
         self.assertEqual(released - self.public_names(ROOT), set())
+
+    def test_stand_in_counts_from_1_and_leaves_a_shard_unchanged(self):
+        for stand_in in [scripts / STAND_IN for scripts in [*RELEASES, ROOT] if (scripts / STAND_IN).exists()]:
+            with self.subTest(str(stand_in)):
+                database = Database(self, ROOT)
+                app = database.connect()
+                database.psql("-v", "ON_ERROR_STOP=1", "-f", stand_in)
+                self.assertEqual(take(app, "photos", 2) + take(app, "albums"), [1, 2, 3])
+                database.psql("-v", "ON_ERROR_STOP=1", "-f", ROOT / STAND_IN)
+                self.assertEqual(take(app, "photos"), [4])
+
+                self.cluster.cli("sequence", "create", database.name, "--start", 500)
+                database.install()
+                database.psql("-v", "ON_ERROR_STOP=1", "-f", stand_in)
+
+                self.assertEqual(take(app, database.name), [500])
 
     def test_failed_installation_changes_nothing(self):
         def check(database):

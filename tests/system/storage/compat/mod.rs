@@ -42,7 +42,7 @@ fn releases_since(first: &str) -> Vec<String> {
 }
 
 /// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
-/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.6.0. All have later entries in sled, and the last
+/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.7.0. All have later entries in sled, and the last
 /// ones only in the journal. The nodes dial their recorded addresses, so the test runs in a private
 /// network.
 #[tokio::test]
@@ -445,6 +445,15 @@ async fn sql_scripts_keep_their_names_steps_and_errors() {
 #[tokio::test]
 async fn sql_scripts_publish_nothing_and_their_plan_survives_a_failover() {
     assert_passes("test_released_sql.PublishedScripts").await;
+}
+
+/// The dumps have the address of their node's listener, so the test runs in a private network.
+#[tokio::test]
+async fn column_default_of_converted_databases_survives_an_upgrade() {
+    if !enter_private_network() {
+        return;
+    }
+    assert_passes("test_released_shards").await;
 }
 
 #[test]

@@ -1,0 +1,945 @@
+-- Defines highwater.next_id(name), a column default that takes its ids from Highwater.
+--
+-- It needs PostgreSQL 15 or later, and a foreign server named highwater. `highwater postgres convert`
+-- runs this script and creates that server. See docs/guide/shards.md in Highwater's manual.
+--
+-- The script is one statement, so it upgrades a database atomically, also during inserts and in the
+-- caller's transaction. It has these parts:
+--
+--   1. Links: requests to a node.
+--   2. Ranges of a connection: the ids of a sequence that has no buffer.
+--   3. Buffers: the ids that all connections of the database share.
+--   4. Refills: the leases for a buffer, and their behavior in an outage.
+--   5. The entry points.
+--
+-- No name may be resolved through the caller's search_path, in which another role could define it.
+-- A body that starts with RETURN is resolved when it is created. A PL/pgSQL function sets its own
+-- path. That is too slow for those that run for every id, so they qualify each name instead.
+
+DO $script$
+DECLARE
+    callers_path CONSTANT text := pg_catalog.current_setting('search_path');
+BEGIN
+SET LOCAL search_path = pg_catalog, pg_temp;
+
+CREATE EXTENSION IF NOT EXISTS dblink SCHEMA public;
+CREATE SCHEMA IF NOT EXISTS highwater;
+
+-- Makes lastval() return the connection's latest id. The value that it stores has no meaning.
+CREATE SEQUENCE IF NOT EXISTS highwater.logged_id MINVALUE 0 CYCLE;
+
+-- Returns its argument, and makes it the result of lastval(). That follows the sequence of the latest
+-- nextval, and setval then replaces its value.
+CREATE OR REPLACE FUNCTION highwater.as_lastval(id bigint) RETURNS bigint
+RETURN CASE WHEN nextval('highwater.logged_id') IS NOT NULL THEN setval('highwater.logged_id', id) END;
+
+-- Returns the Unix time in milliseconds. Unlike a timestamp, its text does not depend on DateStyle.
+CREATE OR REPLACE FUNCTION highwater.clock_ms() RETURNS bigint
+RETURN (date_part('epoch', clock_timestamp()) * 1000)::bigint;
+
+IF to_regtype('highwater.id_range') IS NULL THEN
+    CREATE TYPE highwater.id_range AS (
+        first_id bigint,
+        increment bigint,
+        size bigint,
+        used bigint,        -- The number of ids that were returned or skipped.
+        lost_calls bigint,  -- The connection's count of rolled-back calls at the last use.
+        received_ms bigint  -- The Unix time at which the range arrived.
+    );
+END IF;
+
+----------------------------------------------------------------------------------------------------
+-- 1. Links
+
+-- The dblink extension may be in any schema, including one in which every role can create functions.
+EXECUTE format($$
+    CREATE OR REPLACE FUNCTION highwater.open_links() RETURNS text[]
+    RETURN coalesce(%1$s.dblink_get_connections(), '{}');
+    CREATE OR REPLACE FUNCTION highwater.open_link(link text, address text) RETURNS text
+    RETURN %1$s.dblink_connect(link, address);
+    CREATE OR REPLACE FUNCTION highwater.close_link(link text) RETURNS text
+    RETURN CASE WHEN link = ANY (highwater.open_links()) THEN %1$s.dblink_disconnect(link) END;
+    -- Returns null, or the reason why the query was not sent.
+    CREATE OR REPLACE FUNCTION highwater.send_query(link text, query text) RETURNS text
+    RETURN CASE WHEN %1$s.dblink_send_query(link, query) = 0 THEN %1$s.dblink_error_message(link) END;
+    CREATE OR REPLACE FUNCTION highwater.is_busy(link text) RETURNS boolean
+    RETURN %1$s.dblink_is_busy(link) = 1;
+    -- Reads a response with one row per id. dblink accepts the next query only after an empty result.
+    CREATE OR REPLACE FUNCTION highwater.read_ids(link text) RETURNS highwater.id_range
+    RETURN (SELECT (min(id), (max(id) - min(id)) / greatest(count(*) - 1, 1), count(*), 0, 0,
+        highwater.clock_ms())::highwater.id_range FROM %1$s.dblink_get_result(link) AS response (id bigint));
+    -- Reads the response to highwater_refill.
+    CREATE OR REPLACE FUNCTION highwater.read_range(link text) RETURNS highwater.id_range
+    RETURN (SELECT (first_id, increment, size, 0, 0, highwater.clock_ms())::highwater.id_range
+        FROM %1$s.dblink_get_result(link) AS response (first_id bigint, increment bigint, size bigint));
+    -- Returns the one value of a query. The first argument is a link, a foreign server or an address.
+    CREATE OR REPLACE FUNCTION highwater.query_value(target text, query text) RETURNS text
+    RETURN (SELECT value FROM %1$s.dblink(target, query) AS response (value text))
+$$, (SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'dblink'));
+
+-- Quotes a name, so that the node does not fold it to lower case.
+CREATE OR REPLACE FUNCTION highwater.quoted(sequence_name text) RETURNS text
+RETURN '"' || replace(sequence_name, '"', '""') || '"';
+
+-- Sends a query over an open link, and waits until its response has arrived.
+CREATE OR REPLACE FUNCTION highwater.await_response(link text, query text, timeout_ms bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    deadline_ms CONSTANT bigint := highwater.clock_ms() + timeout_ms;
+    -- A poll reads only a part of a large response, so most polls do not sleep.
+    polls_per_sleep CONSTANT integer := 16;
+    -- This fails if a cancelled statement left its response unread, so no call receives the ids of
+    -- another sequence.
+    failure CONSTANT text := highwater.send_query(link, query);
+    polls integer := 0;
+BEGIN
+    IF failure IS NOT NULL THEN
+        RAISE connection_failure USING MESSAGE = failure;
+    END IF;
+    -- A blocking call would wait forever for a frozen node, and would ignore statement_timeout.
+    WHILE highwater.is_busy(link) LOOP
+        IF highwater.clock_ms() > deadline_ms THEN
+            RAISE connection_failure USING
+                MESSAGE = format('the node did not respond within %s seconds', trim_scale(round(timeout_ms / 1000.0, 1)));
+        END IF;
+        polls := polls + 1;
+        IF polls % polls_per_sleep = 0 THEN
+            PERFORM pg_sleep(0.001);
+        END IF;
+    END LOOP;
+END $$;
+
+-- Sends one lease of `size` ids over an open link, and returns the range.
+CREATE OR REPLACE FUNCTION highwater.request_range(link text, sequence_name text, size bigint)
+RETURNS highwater.id_range
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    granted highwater.id_range;
+BEGIN
+    -- A node responds within 5 seconds, even during an election.
+    PERFORM highwater.await_response(link,
+        format('SELECT nextval(%L) FROM generate_series(1, %s)', highwater.quoted(sequence_name), size), 6000);
+    granted := highwater.read_ids(link);
+    IF granted.size <> size THEN
+        RAISE connection_failure USING MESSAGE = format('the response has %s of %s ids', granted.size, size);
+    END IF;
+    PERFORM highwater.read_ids(link);
+    RETURN granted;
+END $$;
+
+-- Returns whether fewer ids may fit below max_lease, below max_value or within the token's quota.
+CREATE OR REPLACE FUNCTION highwater.is_too_large(code text) RETURNS boolean
+RETURN code IN ('22023', '2200H', '53400');
+
+-- Fails unless the current role may lease.
+CREATE OR REPLACE FUNCTION highwater.require_usage() RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF NOT has_server_privilege('highwater', 'USAGE') THEN
+        RAISE insufficient_privilege USING
+            MESSAGE = format('role %I may not lease ids from Highwater', current_user),
+            HINT = format('Run GRANT USAGE ON FOREIGN SERVER highwater TO %I;', current_user);
+    END IF;
+END $$;
+
+-- Raises the error of a failed lease.
+CREATE OR REPLACE FUNCTION highwater.fail(sequence_name text, code text, cause text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    RAISE USING
+        MESSAGE = format('cannot lease ids of "%s" from Highwater: %s', sequence_name, cause),
+        -- A driver would apply these classes to its own connection or transaction.
+        ERRCODE = CASE WHEN left(code, 2) IN ('08', '28', '40', '57') THEN '58000' ELSE code END;
+END $$;
+
+----------------------------------------------------------------------------------------------------
+-- 2. Ranges of a connection
+--
+-- A buffer needs DDL, which an insert cannot run. For a sequence without one, each connection leases
+-- its own ranges and keeps them in configuration parameters. Those exist only in the connection's
+-- memory, so no crash, replica or dump can bring a range back.
+--
+-- A rollback does bring back earlier values of the parameters, and thereby ids that a caller has
+-- already seen. The connection therefore counts its calls twice: in a parameter, and with nextval,
+-- which is never rolled back. The difference grows by 1 for each call that is rolled back.
+--
+-- Invariant: before a range supplies an id, it skips one id for each call that was rolled back
+-- since its last use.
+
+-- Some releases of PostgreSQL corrupt a new unlogged sequence when a replica is promoted.
+CREATE OR REPLACE FUNCTION highwater.is_corrupt(sequence regclass) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_catalog.pg_sequence_last_value(sequence);
+    RETURN false;
+EXCEPTION WHEN internal_error THEN
+    RETURN true;
+END $$;
+
+-- Replaces logged_id in this part, which would otherwise write 2 WAL records for every id. A corrupt
+-- sequence fails pg_dump, so `highwater postgres convert`, which creates buffers, avoids that risk.
+IF current_setting('highwater.converting', true) = 'on' THEN
+    CREATE SEQUENCE IF NOT EXISTS highwater.last_id MINVALUE 0 CYCLE;
+ELSE
+    CREATE UNLOGGED SEQUENCE IF NOT EXISTS highwater.last_id MINVALUE 0 CYCLE;
+END IF;
+
+-- Numbers the calls. The cache gives each connection consecutive numbers. The jump at the end of a
+-- cache looks like a rollback, which only skips ids.
+CREATE SEQUENCE IF NOT EXISTS highwater.calls CACHE 1000000;
+
+-- Replaces a corrupt sequence with a logged one, which the next promotion cannot corrupt. Release 0.6.0
+-- also created `calls` as UNLOGGED. Inserts queue behind a waiting DROP, so each attempt is short.
+CREATE OR REPLACE PROCEDURE highwater.repair_sequences()
+LANGUAGE plpgsql SET search_path FROM CURRENT SET lock_timeout = '100ms' AS $$
+DECLARE
+    attempts_max CONSTANT integer := 60;
+BEGIN
+    FOR attempt IN 1..attempts_max LOOP
+        BEGIN
+            IF highwater.is_corrupt(to_regclass('highwater.calls')) THEN
+                DROP SEQUENCE highwater.calls;
+                CREATE SEQUENCE highwater.calls CACHE 1000000;
+                GRANT USAGE, SELECT ON SEQUENCE highwater.calls TO PUBLIC;
+            END IF;
+            IF highwater.is_corrupt(to_regclass('highwater.last_id')) THEN
+                DROP SEQUENCE highwater.last_id;
+                CREATE SEQUENCE highwater.last_id MINVALUE 0 CYCLE;
+                GRANT USAGE, SELECT, UPDATE ON SEQUENCE highwater.last_id TO PUBLIC;
+            END IF;
+            RETURN;
+        EXCEPTION WHEN lock_not_available THEN
+            PERFORM pg_sleep(0.5);
+        END;
+    END LOOP;
+    RAISE lock_not_available USING MESSAGE = 'cannot replace a corrupt sequence, because a transaction uses it',
+        HINT = 'End the long transactions that have taken an id, and try again.';
+END $$;
+CALL highwater.repair_sequences();
+
+-- Leases a range of at most `size` ids. A retry leaves at most a gap.
+CREATE OR REPLACE FUNCTION highwater.lease_range(sequence_name text, size bigint)
+RETURNS highwater.id_range
+LANGUAGE plpgsql SET search_path FROM CURRENT SET client_min_messages = warning AS $$
+DECLARE
+    -- One attempt may find a closed connection, and the next may be in flight when the leader fails.
+    attempts_max CONSTANT integer := 3;
+    -- PostgreSQL allows a connection about 320 links.
+    links_max CONSTANT integer := 100;
+    -- The roles that share a user mapping share a link. PUBLIC has the number 0.
+    link CONSTANT text := 'highwater_' || (SELECT coalesce(max(umuser), 0) FROM pg_user_mappings
+        WHERE srvname = 'highwater' AND umuser = quote_ident(current_user)::regrole);
+    failures integer := 0;
+    detail text;
+BEGIN
+    PERFORM highwater.require_usage();
+    LOOP
+        BEGIN
+            IF link <> ALL (highwater.open_links()) THEN
+                IF cardinality(highwater.open_links()) >= links_max THEN
+                    PERFORM highwater.close_link(other) FROM unnest(highwater.open_links()) AS other
+                    WHERE other ~ '^highwater_[0-9]+$' LIMIT 1;
+                END IF;
+                PERFORM highwater.open_link(link, 'highwater');
+            END IF;
+            RETURN highwater.request_range(link, sequence_name, size);
+        EXCEPTION WHEN OTHERS THEN
+            IF size > 1 AND highwater.is_too_large(SQLSTATE) THEN
+                PERFORM highwater.read_ids(link);
+                size := size / 2;
+                CONTINUE;
+            END IF;
+
+            -- dblink never reopens a connection, and a new one also gets the current token.
+            PERFORM highwater.close_link(link);
+            failures := failures + 1;
+            CONTINUE WHEN failures < attempts_max;
+
+            GET STACKED DIAGNOSTICS detail = PG_EXCEPTION_DETAIL;
+            PERFORM highwater.fail(sequence_name, SQLSTATE, concat_ws(': ', SQLERRM, nullif(detail, '')));
+        END;
+    END LOOP;
+END $$;
+
+-- Returns the value of a configuration parameter, or null if it is unset.
+CREATE OR REPLACE FUNCTION highwater.parameter(name text) RETURNS text
+RETURN nullif(current_setting(name, true), '');
+
+-- Returns the name of the parameter that holds the current role's range. Such a name ignores letter
+-- case, and cannot contain every character of a sequence name.
+CREATE OR REPLACE FUNCTION highwater.range_parameter(sequence_name text) RETURNS text
+RETURN 'highwater.range_' || encode(textsend(current_user || ' ' || sequence_name), 'hex');
+
+-- Returns the size of the range that must replace a connection's range, or null if that has an id.
+CREATE OR REPLACE FUNCTION highwater.next_range_size(size bigint, used bigint, skipped bigint, age_ms bigint)
+RETURNS bigint
+RETURN CASE
+    -- The connection has no range, or its count has restarted, or a rollback may have dropped a later
+    -- range. A loop of failing transactions must not drop a large range each time.
+    WHEN skipped IS NULL OR skipped < 0 OR used + skipped > size THEN 1
+    -- A range expires after 1,000 ms. The next is as large as the connection can use in that time.
+    WHEN used + skipped = size OR age_ms NOT BETWEEN 0 AND 1000
+        THEN least(greatest((used + skipped) * 1000 / greatest(age_ms, 1), 1), 2 * size, 10000)
+END;
+
+-- Returns an id from the connection's own range.
+CREATE OR REPLACE FUNCTION highwater.take_from_connection(sequence_name text) RETURNS bigint
+LANGUAGE plpgsql STRICT AS $$
+DECLARE
+    parameter CONSTANT pg_catalog.text := highwater.range_parameter(sequence_name);
+    kept_calls CONSTANT bigint := coalesce(highwater.parameter('highwater.kept_calls')::bigint, 0) OPERATOR(pg_catalog.+) 1;
+    lost_calls CONSTANT bigint := pg_catalog.nextval('highwater.calls') OPERATOR(pg_catalog.-) kept_calls;
+    held highwater.id_range := highwater.parameter(parameter)::highwater.id_range;
+    skipped CONSTANT bigint := lost_calls OPERATOR(pg_catalog.-) held.lost_calls;
+    age_ms CONSTANT bigint := highwater.clock_ms() OPERATOR(pg_catalog.-) held.received_ms;
+    next_size CONSTANT bigint := highwater.next_range_size(held.size, held.used, skipped, age_ms);
+    used bigint := held.used OPERATOR(pg_catalog.+) skipped;
+    id bigint;
+    -- PERFORM would run a query, which is several times slower than an assignment to this.
+    ignored pg_catalog.text;
+BEGIN
+    IF next_size IS NOT NULL THEN
+        held := highwater.lease_range(sequence_name, next_size);
+        used := 0;
+        -- A replica cannot lease, so every range is younger than the promotion.
+        ignored := pg_catalog.set_config('highwater.last_id_is_corrupt', highwater.is_corrupt('highwater.last_id')::pg_catalog.text, false);
+    END IF;
+    held.used := used OPERATOR(pg_catalog.+) 1;
+    held.lost_calls := lost_calls;
+    ignored := pg_catalog.set_config(parameter, held::pg_catalog.text, false);
+    ignored := pg_catalog.set_config('highwater.kept_calls', kept_calls::pg_catalog.text, false);
+    id := held.first_id OPERATOR(pg_catalog.+) (used OPERATOR(pg_catalog.*) held.increment);
+    RETURN CASE
+        WHEN pg_catalog.current_setting('highwater.last_id_is_corrupt', true) OPERATOR(pg_catalog.=) 'true' THEN highwater.as_lastval(id)
+        WHEN pg_catalog.nextval('highwater.last_id') IS NOT NULL THEN pg_catalog.setval('highwater.last_id', id)
+    END;
+END $$;
+
+----------------------------------------------------------------------------------------------------
+-- 3. Buffers
+--
+-- A buffer has a current range and a spare one. It keeps them in 6 registers, which are sequences,
+-- because no rollback affects those and every connection sees a change immediately:
+--
+--   counter                   The latest id. nextval advances it, also beyond the current range.
+--   last                      The last id of the current range, or -1.
+--   spare_first, spare_last   The spare range. There is none if spare_last is -1.
+--   origin                    The value that the counter had when the measurement of demand began,
+--                             as if the ranges since then had no gaps between them.
+--   stamp                     The time of the next review, followed by 21 zero bits, XOR the fingerprint
+--                             of this database.
+--
+-- Invariant: if the stamp is valid for this database, then the ids above `counter` up to `last`,
+-- and those of the spare range, were granted to this database and no caller has received them.
+--
+-- A caller takes an id without a lock. It reads `stamp`, then reads `last`, then calls nextval, and
+-- keeps the result only if it is at most that `last`. Every other change holds the buffer's lock.
+--
+-- * Concurrent callers. Ranges ascend, and a new range sets `counter` before `last`. A caller that has
+--   read the new `last` therefore gets its value from the new `counter`. A caller that has read the
+--   old one rejects every id of the new range, which leaves a gap.
+-- * Cancellation. A range is removed from its old place before it is written to the new one, and the
+--   register that makes it valid is written last. A change that stops halfway only loses ids.
+-- * Copies. A copy has another fingerprint, so its first caller empties both ranges, and only then
+--   writes the stamp.
+-- * Scripts that adjust every sequence. ALTER SEQUENCE changes the fingerprint, and adding a margin
+--   changes the stamp's zero bits. The buffer then looks like a copy.
+
+-- Returns the name of a register. A sequence's name can be longer than an identifier.
+CREATE OR REPLACE FUNCTION highwater.register_name(sequence_name text, register text) RETURNS text
+RETURN 'highwater.' || register || '_' || to_hex(hashtextextended(sequence_name COLLATE "C", 0));
+
+-- Returns a register, or null if the sequence has no buffer.
+CREATE OR REPLACE FUNCTION highwater.register(sequence_name text, register text) RETURNS regclass
+RETURN to_regclass(highwater.register_name(sequence_name, register));
+
+CREATE OR REPLACE FUNCTION highwater.load(sequence_name text, register text) RETURNS bigint
+RETURN coalesce(pg_sequence_last_value(highwater.register(sequence_name, register)), -1);
+
+CREATE OR REPLACE FUNCTION highwater.store(sequence_name text, register text, value bigint) RETURNS bigint
+RETURN setval(highwater.register(sequence_name, register), value);
+
+-- Returns 63 bits that differ in every copy of a buffer:
+--
+-- * The counter's path has the numbers of its database and its file. It differs after TEMPLATE, and
+--   after the restore of a dump into the same server, even under the same name.
+-- * The server's start differs in a replica, in a clone of the files, and after pg_upgrade.
+-- * The statistics are reset after a crash of one process, which loses the end of the WAL but does not
+--   change the server's start.
+CREATE OR REPLACE FUNCTION highwater.fingerprint(counter regclass) RETURNS bigint
+RETURN 9223372036854775807 & hashtextextended(pg_relation_filepath(counter) COLLATE "C",
+    hashfloat8extended(date_part('epoch', pg_postmaster_start_time()),
+        hashfloat8extended(date_part('epoch', pg_stat_get_bgwriter_stat_reset_time()), 0)));
+
+CREATE OR REPLACE FUNCTION highwater.set_review(sequence_name text, review_ms bigint) RETURNS bigint
+RETURN highwater.store(sequence_name, 'stamp', (review_ms << 21) # highwater.fingerprint(highwater.register(sequence_name, 'counter')));
+
+-- Returns whether the stamp is valid and its review is in the future, by less than 2^22 ms, which is
+-- about 70 minutes. The mask omits those 22 bits.
+CREATE OR REPLACE FUNCTION highwater.is_fresh(stamp regclass, counter regclass) RETURNS boolean
+RETURN ((pg_sequence_last_value(stamp) # highwater.fingerprint(counter)) - (highwater.clock_ms() << 21))
+    & -8796090925057 = 0; -- 0xFFFFF800001FFFFF
+
+-- Returns an object that has {"reserve_ms": N} or {"max_age_ms": N} for each sequence with a buffer.
+-- Unlike a table, a function is in no publication, in every schema dump, and visible to old snapshots.
+IF to_regproc('highwater.settings') IS NULL THEN
+    CREATE FUNCTION highwater.settings() RETURNS jsonb RETURN '{}'::jsonb;
+END IF;
+
+-- Counts the calls of highwater.discard, so that a lease from before a call is not stored after it.
+CREATE SEQUENCE IF NOT EXISTS highwater.discards;
+
+IF to_regtype('highwater.buffer') IS NULL THEN
+    CREATE TYPE highwater.buffer AS (
+        reserve_ms bigint,      -- Exactly one of the two settings is null.
+        max_age_ms bigint,
+        increment bigint,
+        is_own boolean,         -- Whether the stamp is valid. If not, the fields below have no meaning.
+        is_due boolean,         -- Whether the time of the review has come.
+        latest_id bigint,
+        highest_id bigint,      -- The last id of both ranges.
+        current_ids bigint,
+        spare_ids bigint,
+        used_ids bigint,        -- Since the measurement of demand began.
+        ids_per_ms float8,
+        discards bigint
+    );
+END IF;
+
+-- The time between the reviews of a reserve, each of which measures the demand.
+CREATE OR REPLACE FUNCTION highwater.review_period_ms() RETURNS bigint IMMUTABLE RETURN 15000;
+-- A measurement starts with this much of the previous one, so that it has a result from its start.
+CREATE OR REPLACE FUNCTION highwater.carried_ms() RETURNS bigint IMMUTABLE RETURN 2000;
+
+-- Returns the state of a buffer. It is consistent only under the buffer's lock.
+CREATE OR REPLACE FUNCTION highwater.read_buffer(sequence_name text) RETURNS highwater.buffer
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    -- A correction of the clock must not discard the ids.
+    clock_error_ms CONSTANT bigint := 24 * 3600 * 1000;
+    now_ms CONSTANT bigint := highwater.clock_ms();
+    started_ms CONSTANT bigint := date_part('epoch', pg_postmaster_start_time()) * 1000;
+    counter CONSTANT regclass := highwater.register(sequence_name, 'counter');
+    stamp CONSTANT regclass := highwater.register(sequence_name, 'stamp');
+    settings CONSTANT jsonb := highwater.settings() -> sequence_name;
+    last_id CONSTANT bigint := highwater.load(sequence_name, 'last');
+    spare_last CONSTANT bigint := highwater.load(sequence_name, 'spare_last');
+    decoded_stamp bigint;
+    review_ms bigint;
+    b highwater.buffer;
+BEGIN
+    -- The fingerprint must not come from statistics that this transaction has cached.
+    PERFORM pg_stat_clear_snapshot();
+    -- In a copy, this is a random number.
+    decoded_stamp := pg_sequence_last_value(stamp) # highwater.fingerprint(counter);
+    review_ms := decoded_stamp >> 21;
+    b.reserve_ms := settings ->> 'reserve_ms';
+    b.max_age_ms := settings ->> 'max_age_ms';
+    b.increment := (pg_sequence_parameters(counter)).increment;
+    b.is_own := (decoded_stamp = review_ms << 21
+        AND review_ms BETWEEN least(started_ms, now_ms) - clock_error_ms AND now_ms + clock_error_ms) IS TRUE;
+    IF NOT b.is_own THEN
+        RETURN b;
+    END IF;
+    b.is_due := NOT highwater.is_fresh(stamp, counter);
+    b.latest_id := least(highwater.load(sequence_name, 'counter'), last_id);
+    b.highest_id := greatest(last_id, spare_last);
+    b.current_ids := (last_id - b.latest_id) / b.increment;
+    b.spare_ids := CASE WHEN spare_last < 0 THEN 0
+        ELSE greatest((spare_last - highwater.load(sequence_name, 'spare_first')) / b.increment + 1, 0) END;
+    b.used_ids := greatest(b.latest_id - highwater.load(sequence_name, 'origin'), 0) / b.increment;
+    b.ids_per_ms := b.used_ids::float8 / greatest(now_ms - review_ms
+        + coalesce(b.max_age_ms, highwater.review_period_ms() + highwater.carried_ms()), 1);
+    b.discards := coalesce(pg_sequence_last_value('highwater.discards'), 0);
+    RETURN b;
+END $$;
+
+-- Takes the buffer's lock. The caller releases it by raising HW000 in its block, which rolls back
+-- neither registers nor variables. Unlike a session's lock, it cannot outlive a cancelled statement.
+-- Like nextval, it ignores lock_timeout while it waits for other callers.
+CREATE OR REPLACE FUNCTION highwater.lock_buffer(sequence_name text) RETURNS void SET lock_timeout = 0
+RETURN pg_advisory_xact_lock(hashtextextended('highwater buffer ' || sequence_name, 0));
+
+-- Takes an id under the lock, or returns null if the buffer is empty. Also returns the state that it
+-- leaves, and the number of ids that the buffer should have.
+CREATE OR REPLACE FUNCTION highwater.review(sequence_name text, OUT id bigint, OUT b highwater.buffer, OUT target bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    -- The reserve of a quiet table, and of every table after a restart.
+    floor_ids CONSTANT bigint := 1000;
+    counter CONSTANT regclass := highwater.register(sequence_name, 'counter');
+BEGIN
+    PERFORM highwater.lock_buffer(sequence_name);
+    b := highwater.read_buffer(sequence_name);
+    IF NOT b.is_own THEN
+        -- A connection would keep values from beyond one range, and accept them in the next.
+        IF (pg_sequence_parameters(counter)).cache_size > 1 THEN
+            PERFORM highwater.fail(sequence_name, '55000',
+                format('a cache would repeat the ids of its buffer; run ALTER SEQUENCE %s CACHE 1', counter));
+        END IF;
+        PERFORM highwater.store(sequence_name, register, -1) FROM unnest('{last, spare_last, origin}'::text[]) AS register;
+        PERFORM highwater.set_review(sequence_name, highwater.clock_ms() + coalesce(b.max_age_ms, highwater.review_period_ms()));
+        b := highwater.read_buffer(sequence_name);
+    END IF;
+
+    IF b.max_age_ms IS NOT NULL THEN
+        -- A range is as large as the database can use before it expires, but grows gradually.
+        target := greatest(least(b.ids_per_ms * b.max_age_ms, 4 * b.used_ids), 1);
+        IF b.is_due THEN
+            PERFORM highwater.store(sequence_name, 'spare_last', -1);
+            PERFORM highwater.store(sequence_name, 'last', b.latest_id);
+            b := highwater.read_buffer(sequence_name);
+        END IF;
+    ELSIF b.is_due THEN
+        -- The reserve must still be complete at the next review, also if the demand rises by 10%.
+        target := greatest(1.1 * b.ids_per_ms * (b.reserve_ms + highwater.review_period_ms()), floor_ids);
+        PERFORM highwater.store(sequence_name, 'origin', b.latest_id - (b.ids_per_ms * highwater.carried_ms())::bigint * b.increment);
+        PERFORM highwater.set_review(sequence_name, highwater.clock_ms() + highwater.review_period_ms());
+    ELSE
+        -- A short burst is not a rate, so the buffer grows only with the ids that were used.
+        target := greatest(2 * b.used_ids, floor_ids);
+    END IF;
+
+    IF b.current_ids > 0 THEN
+        id := nextval(counter);
+        -- Callers without the lock may have taken the rest.
+        id := CASE WHEN id <= highwater.load(sequence_name, 'last') THEN id END;
+    END IF;
+    IF id IS NULL AND b.spare_ids > 0 THEN
+        id := highwater.load(sequence_name, 'spare_first');
+        PERFORM highwater.store(sequence_name, 'spare_last', -1);
+        PERFORM highwater.store(sequence_name, 'origin', id - (b.used_ids + b.current_ids + 1) * b.increment);
+        PERFORM highwater.store(sequence_name, 'counter', id);
+        PERFORM highwater.store(sequence_name, 'last', b.highest_id);
+        b := highwater.read_buffer(sequence_name);
+    END IF;
+    RAISE SQLSTATE 'HW000';
+EXCEPTION WHEN SQLSTATE 'HW000' THEN
+    RETURN;
+END $$;
+
+-- Returns whether no range was stored or discarded since the buffer had the state `earlier`.
+CREATE OR REPLACE FUNCTION highwater.is_unchanged(b highwater.buffer, earlier highwater.buffer) RETURNS boolean
+RETURN (b).is_own AND (b).highest_id = (earlier).highest_id AND (b).discards = (earlier).discards;
+
+-- Makes `granted` the spare range, unless the buffer has changed since before its lease.
+CREATE OR REPLACE FUNCTION highwater.store_range(sequence_name text, granted highwater.id_range, earlier highwater.buffer)
+RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    b highwater.buffer;
+BEGIN
+    IF granted.first_id <= earlier.highest_id THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format('the cluster granted %s after %s, so it has '
+            'lost grants or is another cluster; see docs/reference/shards.md#after-a-restore-of-the-cluster',
+            granted.first_id, earlier.highest_id);
+    END IF;
+    IF granted.size > 1 AND earlier.increment % granted.increment <> 0 THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = format(
+            'its increment has changed to %s; run highwater postgres convert again', granted.increment);
+    END IF;
+
+    PERFORM highwater.lock_buffer(sequence_name);
+    b := highwater.read_buffer(sequence_name);
+    IF highwater.is_unchanged(b, earlier) THEN
+        PERFORM highwater.store(sequence_name, 'spare_last', -1);
+        IF b.max_age_ms IS NOT NULL THEN
+            PERFORM highwater.store(sequence_name, 'origin', b.latest_id);
+            PERFORM highwater.set_review(sequence_name, granted.received_ms + b.max_age_ms);
+        END IF;
+        PERFORM highwater.store(sequence_name, 'spare_first', granted.first_id);
+        PERFORM highwater.store(sequence_name, 'spare_last', granted.first_id + (granted.size - 1) * granted.increment);
+    END IF;
+    RAISE SQLSTATE 'HW000';
+EXCEPTION WHEN SQLSTATE 'HW000' THEN
+    RETURN;
+END $$;
+
+----------------------------------------------------------------------------------------------------
+-- 4. Refills
+--
+-- A refill never holds the buffer's lock while it waits for a node. It is optional if its caller
+-- already has an id, and its failure is then only logged.
+--
+-- From PostgreSQL 16, nothing limits the wait for a connection to a frozen node. A refill therefore
+-- connects to one node, and holds a lock for that node. If it stalls, other callers try the next node.
+--
+-- These registers describe the cluster, for all buffers. They only decide when and where to lease, so
+-- they need no lock and no stamp.
+
+CREATE SEQUENCE IF NOT EXISTS highwater.node MINVALUE 0;              -- The position of the node to try next.
+CREATE SEQUENCE IF NOT EXISTS highwater.dialed_ms MINVALUE 0;         -- The start of the latest attempt.
+CREATE SEQUENCE IF NOT EXISTS highwater.failing_since_ms MINVALUE 0;  -- The first of a series of failures.
+CREATE SEQUENCE IF NOT EXISTS highwater.failed_ms MINVALUE 0;         -- Its latest failure, or 0 after a success.
+CREATE SEQUENCE IF NOT EXISTS highwater.gave_up_ms MINVALUE 0;        -- The latest failure on all nodes, or 0.
+CREATE SEQUENCE IF NOT EXISTS highwater.cause MINVALUE 0;             -- The position of its cause in causes().
+
+-- A register cannot hold an error's text, so the callers that do not try again report one of these.
+CREATE OR REPLACE FUNCTION highwater.causes() RETURNS text[] IMMUTABLE
+RETURN ARRAY['no node responded in time', 'Connection refused', 'unauthenticated', 'no_leader', 'disk_full', 'certificate',
+    'could not translate host name', 'see the server''s log for the cause'];
+
+-- Returns the age of the time in a register, or null if it has none.
+CREATE OR REPLACE FUNCTION highwater.age_ms(register regclass) RETURNS bigint
+RETURN abs(highwater.clock_ms() - nullif(pg_sequence_last_value(register), 0));
+
+-- Returns a connection string for each node of the foreign server. It includes the token if the
+-- current role may read that.
+CREATE OR REPLACE FUNCTION highwater.node_addresses() RETURNS text[]
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    addresses text[];
+BEGIN
+    addresses := ARRAY(
+        WITH options AS (
+            SELECT option_name, CASE WHEN option_name IN ('host', 'hostaddr', 'port')
+                THEN string_to_array(option_value, ',') ELSE ARRAY[option_value] END AS per_node
+            FROM pg_foreign_server, pg_options_to_table(srvoptions || (
+                SELECT umoptions FROM pg_user_mappings
+                WHERE srvname = 'highwater' AND umuser IN (0, quote_ident(current_user)::regrole) ORDER BY umuser DESC LIMIT 1))
+            WHERE srvname = 'highwater')
+        SELECT string_agg(format('%s=''%s''', option_name,
+            replace(replace(coalesce(per_node[node], per_node[1]), E'\\', E'\\\\'), '''', E'\\''')), ' ')
+        FROM options, generate_series(1, (SELECT max(cardinality(per_node)) FROM options)) AS node
+        GROUP BY node ORDER BY node);
+    -- A snapshot may be older than the foreign server, which dblink still finds by its name.
+    RETURN coalesce(nullif(addresses, '{}'), '{highwater}');
+END $$;
+
+-- Leases between `fewest` and `most` ids over an open link. Returns null if `fewest` do not fit.
+CREATE OR REPLACE FUNCTION highwater.request_refill(
+    link text, sequence_name text, fewest bigint, most bigint, is_optional boolean, deadline_ms bigint)
+RETURNS highwater.id_range
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    -- After a downgrade, a node lacks highwater_refill, so only small ranges are safe.
+    old_node_size CONSTANT bigint := 100;
+    is_old_node boolean := false;
+BEGIN
+    WHILE most >= fewest LOOP
+        BEGIN
+            IF is_old_node THEN
+                RETURN highwater.request_range(link, sequence_name, most);
+            END IF;
+            PERFORM highwater.await_response(link, format('SELECT * FROM highwater_refill(%L, %s, %s, %s)',
+                highwater.quoted(sequence_name), fewest, most, is_optional::text), deadline_ms - highwater.clock_ms());
+            RETURN highwater.read_range(link);
+        EXCEPTION WHEN OTHERS THEN
+            IF SQLSTATE = '0A000' AND NOT is_old_node THEN
+                is_old_node := true;
+                most := least(most, old_node_size);
+            ELSIF most > 1 AND highwater.is_too_large(SQLSTATE) THEN
+                most := most / 2;
+            ELSE
+                RAISE;
+            END IF;
+            PERFORM highwater.read_ids(link);
+        END;
+    END LOOP;
+    RETURN NULL;
+END $$;
+
+-- Returns whether the latest attempt has failed, and is recent enough to describe the cluster.
+CREATE OR REPLACE FUNCTION highwater.is_failing() RETURNS boolean
+RETURN (highwater.age_ms('highwater.failed_ms') < 2 * highwater.review_period_ms()) IS TRUE;
+
+-- Records that an attempt on a node has failed or stalled, so that the next one tries another node.
+CREATE OR REPLACE FUNCTION highwater.leave_node(node bigint) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF coalesce(pg_sequence_last_value('highwater.node'), 0) = node THEN
+        PERFORM setval('highwater.node', (node + 1) % cardinality(highwater.node_addresses()));
+    END IF;
+    IF NOT highwater.is_failing() THEN
+        PERFORM setval('highwater.failing_since_ms', highwater.clock_ms()), setval('highwater.cause', 1);
+    END IF;
+    PERFORM setval('highwater.failed_ms', highwater.clock_ms());
+END $$;
+
+-- Returns whether attempts have kept failing for longer than a node waits for an election. One failure,
+-- such as a cancelled statement, does not become an outage merely because no attempt follows it.
+CREATE OR REPLACE FUNCTION highwater.is_outage() RETURNS boolean
+RETURN highwater.is_failing()
+    AND pg_sequence_last_value('highwater.failed_ms') - pg_sequence_last_value('highwater.failing_since_ms') > 5500;
+
+-- Refills a buffer from one node. Returns false if another caller is already waiting for that node.
+CREATE OR REPLACE FUNCTION highwater.try_node(
+    node bigint, sequence_name text, b highwater.buffer, target bigint, is_optional boolean, deadline_ms bigint)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    -- Every role of the session could use an open link or open its own, so none is kept or reused.
+    link CONSTANT text := 'highwater_refill';
+    is_free boolean;
+    addresses text[];
+    granted highwater.id_range;
+    -- An assignment runs no query, so auto_explain cannot log the token.
+    ignored text;
+BEGIN
+    is_free := pg_try_advisory_xact_lock(hashtextextended('highwater refill ' || sequence_name, node));
+    -- The callers of many tables must not fill the application's pool while they wait for one node.
+    IF is_free AND (is_optional OR highwater.is_outage()) THEN
+        is_free := pg_try_advisory_xact_lock(hashtextextended('highwater refill', node));
+    END IF;
+    IF is_free THEN
+        PERFORM setval('highwater.dialed_ms', highwater.clock_ms());
+    END IF;
+    IF is_free AND highwater.is_unchanged(highwater.read_buffer(sequence_name), b) THEN
+        addresses := highwater.node_addresses();
+        ignored := highwater.close_link(link);
+        ignored := highwater.open_link(link, addresses[node % cardinality(addresses) + 1]);
+        -- The new range replaces the spare one, so it must be clearly larger.
+        granted := highwater.request_refill(
+            link, sequence_name, b.spare_ids * 5 / 4 + 1, target * 5 / 4, is_optional, deadline_ms);
+        ignored := highwater.close_link(link);
+        PERFORM setval('highwater.node', node), setval('highwater.failed_ms', 0), setval('highwater.gave_up_ms', 0);
+        IF granted.size > 0 THEN
+            PERFORM highwater.store_range(sequence_name, granted, b);
+        END IF;
+    END IF;
+    RAISE SQLSTATE 'HW000';
+EXCEPTION
+    WHEN SQLSTATE 'HW000' THEN
+        RETURN is_free;
+    WHEN query_canceled THEN
+        ignored := highwater.close_link(link);
+        -- Under a short statement_timeout, this is the only sign of a frozen node.
+        PERFORM highwater.leave_node(node);
+        RAISE;
+    WHEN OTHERS THEN
+        ignored := highwater.close_link(link);
+        RAISE;
+END $$;
+
+-- Returns the time until statement_timeout cancels the current statement, or null if it is off.
+CREATE OR REPLACE FUNCTION highwater.statement_left_ms() RETURNS bigint
+RETURN (1000 * date_part('epoch',
+    statement_timestamp() + nullif(current_setting('statement_timeout'), '0')::interval - clock_timestamp()))::bigint;
+
+-- Refills a buffer from the first node that works. Returns false if another caller is refilling it.
+-- `waited_ms` is the time for which this caller has already waited for that.
+CREATE OR REPLACE FUNCTION highwater.refill(
+    sequence_name text, b highwater.buffer, target bigint, is_optional boolean, waited_ms bigint)
+RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT SET client_min_messages = warning AS $$
+DECLARE
+    begun_ms CONSTANT bigint := highwater.clock_ms();
+    stall_ms CONSTANT bigint := 2000;
+    -- An optional refill must leave its statement the time to finish.
+    optional_timeout_ms CONSTANT bigint := least(3000, highwater.statement_left_ms() / 2);
+    optional_retry_ms CONSTANT bigint := optional_timeout_ms / 3;
+    timeout_ms CONSTANT bigint := 6000;
+    failures integer := 0;
+    node bigint;
+    spent_ms bigint;
+    cause text;
+BEGIN
+    LOOP
+        node := coalesce(pg_sequence_last_value('highwater.node'), 0);
+        BEGIN
+            IF highwater.try_node(node, sequence_name, b, target, is_optional,
+                CASE WHEN is_optional THEN begun_ms + optional_timeout_ms ELSE highwater.clock_ms() + timeout_ms END)
+            THEN
+                RETURN true;
+            END IF;
+            -- The attempts for other sequences can hide a stall, so the caller's own wait counts too.
+            IF coalesce(highwater.age_ms('highwater.dialed_ms'), 0) < stall_ms AND waited_ms < timeout_ms THEN
+                RETURN false;
+            END IF;
+            PERFORM highwater.leave_node(node), setval('highwater.dialed_ms', highwater.clock_ms());
+            waited_ms := 0;
+        EXCEPTION WHEN OTHERS THEN
+            GET STACKED DIAGNOSTICS cause = PG_EXCEPTION_DETAIL;
+            cause := concat_ws(': ', SQLERRM, nullif(cause, ''));
+            -- Every node would reject this sequence, and other sequences are not affected.
+            IF left(SQLSTATE, 2) IN ('22', '42', '55') OR SQLSTATE = '53400' THEN
+                PERFORM highwater.fail(sequence_name, SQLSTATE, cause);
+            END IF;
+
+            PERFORM highwater.leave_node(node);
+            PERFORM setval('highwater.cause', coalesce(min(number),
+                CASE WHEN cause ~ 'respond|time(d )?out' THEN 1 ELSE cardinality(highwater.causes()) END))
+            FROM unnest(highwater.causes()) WITH ORDINALITY AS known (words, number) WHERE strpos(cause, words) > 0;
+            failures := failures + 1;
+            spent_ms := highwater.clock_ms() - begun_ms;
+            IF is_optional THEN
+                CONTINUE WHEN failures < cardinality(highwater.node_addresses()) AND spent_ms < optional_retry_ms;
+            ELSE
+                -- Two more attempts cover an election, and one frozen node must not use up all the time.
+                CONTINUE WHEN failures < cardinality(highwater.node_addresses()) + 2 AND (failures = 1 OR spent_ms < timeout_ms);
+                PERFORM setval('highwater.gave_up_ms', highwater.clock_ms());
+            END IF;
+            PERFORM highwater.fail(sequence_name, SQLSTATE, cause);
+        END;
+    END LOOP;
+END $$;
+
+-- A SECURITY DEFINER function cannot see its caller's role. Only a role that may lease can create a
+-- value of this type, so such an argument proves the privilege.
+IF to_regtype('highwater.permit') IS NULL THEN
+    CREATE DOMAIN highwater.permit AS boolean CHECK (has_server_privilege('highwater', 'USAGE'));
+END IF;
+
+-- Returns an id from a buffer that needs a review or a refill. Only the owner can write registers.
+CREATE OR REPLACE FUNCTION highwater.take_from_buffer(sequence_name text, permit highwater.permit) RETURNS bigint
+LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    -- The pauses after a failed refill, for callers with an id and for those without.
+    optional_pause_ms CONSTANT bigint := 5000;
+    pause_ms CONSTANT bigint := 1000;
+    -- In an outage, callers wait this long for another's attempt, in case the cluster has recovered.
+    outage_wait_ms CONSTANT bigint := 250;
+    begun_ms CONSTANT bigint := highwater.clock_ms();
+    waited_ms bigint;
+    taken record;
+    b highwater.buffer;
+BEGIN
+    IF highwater.register(sequence_name, 'counter') IS NULL THEN
+        RAISE undefined_object USING MESSAGE = format('the sequence "%s" has no buffer', sequence_name);
+    END IF;
+    LOOP
+        taken := highwater.review(sequence_name);
+        b := taken.b;
+        EXIT WHEN taken.id IS NOT NULL;
+
+        EXIT WHEN highwater.age_ms('highwater.gave_up_ms') < pause_ms;
+        waited_ms := highwater.clock_ms() - begun_ms;
+        CONTINUE WHEN highwater.refill(sequence_name, b, taken.target, false, waited_ms);
+        EXIT WHEN highwater.is_outage() AND greatest(highwater.age_ms('highwater.dialed_ms'), waited_ms) > outage_wait_ms;
+        PERFORM pg_sleep(least(1 + waited_ms / 4, 50) / 1000.0);
+    END LOOP;
+    IF taken.id IS NULL THEN
+        PERFORM highwater.fail(sequence_name, '58000', 'the buffer is empty, and the latest refill failed: '
+            || (highwater.causes())[pg_sequence_last_value('highwater.cause')]);
+    END IF;
+
+    IF b.reserve_ms IS NOT NULL AND b.current_ids + b.spare_ids < taken.target
+        AND (NOT highwater.is_failing() OR highwater.age_ms('highwater.dialed_ms') > optional_pause_ms)
+    THEN
+        BEGIN
+            PERFORM highwater.refill(sequence_name, b, taken.target, true, 0);
+        EXCEPTION WHEN OTHERS THEN
+            RAISE LOG '%', SQLERRM USING DETAIL = format('%s ids are left in the reserve.', b.current_ids + b.spare_ids);
+        END;
+    END IF;
+    RETURN highwater.as_lastval(taken.id);
+END $$;
+
+----------------------------------------------------------------------------------------------------
+-- 5. The entry points
+
+-- Returns a register like highwater.register. It is declared IMMUTABLE so that the planner looks the
+-- register up once for all rows. PostgreSQL plans again if that is dropped. If it is created, an old plan
+-- still gets unique ids from the connection's range.
+CREATE OR REPLACE FUNCTION highwater.planned_register(sequence_name text, register text) RETURNS regclass
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN highwater.register(sequence_name, register);
+END $$;
+
+-- Returns an id if highwater.take has none.
+CREATE OR REPLACE FUNCTION highwater.take_slowly(sequence_name text) RETURNS bigint
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    PERFORM highwater.require_usage();
+    RETURN highwater.take_from_buffer(sequence_name, true);
+END $$;
+
+-- Returns an id from a buffer, normally without its lock. Within a CASE, PostgreSQL evaluates these
+-- operands from left to right, which is the order that the buffer's invariant needs. PL/pgSQL plans the
+-- expression once per connection, whereas SQL would add it to the planning of every statement.
+CREATE OR REPLACE FUNCTION highwater.take(sequence_name text, counter regclass, last regclass, stamp regclass) RETURNS bigint
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN CASE
+        WHEN pg_catalog.has_server_privilege('highwater', 'USAGE')
+            AND highwater.is_fresh(stamp, counter)
+            AND pg_catalog.pg_sequence_last_value(last) OPERATOR(pg_catalog.>=) pg_catalog.nextval(counter)
+        THEN pg_catalog.currval(counter)
+        ELSE highwater.take_slowly(sequence_name)
+    END;
+END $$;
+
+-- Defines highwater.next_id, which returns a new id of the Highwater sequence with exactly this name.
+-- The planner inlines it, and thereby finds the registers once per statement instead of once per row.
+CREATE OR REPLACE PROCEDURE highwater.inline_next_id() LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    CREATE OR REPLACE FUNCTION highwater.next_id(sequence_name text) RETURNS bigint VOLATILE
+    RETURN CASE WHEN highwater.planned_register(sequence_name, 'counter') IS NULL
+        THEN highwater.take_from_connection(sequence_name)
+        ELSE highwater.take(sequence_name, highwater.planned_register(sequence_name, 'counter'),
+            highwater.planned_register(sequence_name, 'last'), highwater.planned_register(sequence_name, 'stamp'))
+    END;
+END $$;
+
+-- Release 0.6.0 defined next_id in PL/pgSQL, and a running statement fails if a function changes its
+-- language. Such a database therefore keeps that language until its owner calls the procedure above.
+-- The function contains the body of take_from_connection, because another call would slow every id.
+IF EXISTS (SELECT FROM pg_proc WHERE oid = to_regprocedure('highwater.next_id(text)') AND prosrc ~ 'kept_calls') THEN
+    EXECUTE format('CREATE OR REPLACE FUNCTION highwater.next_id(sequence_name text) RETURNS bigint '
+        'LANGUAGE plpgsql VOLATILE STRICT AS %L', format($$
+DECLARE
+    counter pg_catalog.regclass;
+BEGIN
+    IF pg_catalog.jsonb_exists(highwater.settings(), sequence_name) THEN
+        counter := highwater.register(sequence_name, 'counter');
+        RETURN highwater.take(sequence_name, counter,
+            highwater.register(sequence_name, 'last'), highwater.register(sequence_name, 'stamp'));
+    END IF;%s;
+END $$, (SELECT prosrc FROM pg_proc WHERE oid = 'highwater.take_from_connection'::regproc)));
+-- `highwater postgres convert` replaces a stand-in only when the cluster has its sequences.
+ELSIF current_setting('highwater.keeps_stand_in', true) IS DISTINCT FROM 'on' THEN
+    CALL highwater.inline_next_id();
+END IF;
+
+-- Drops the unused ids of one buffer, or of all. The next id then comes from a new lease.
+CREATE OR REPLACE PROCEDURE highwater.discard(sequence_name text DEFAULT NULL)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    name text;
+BEGIN
+    IF NOT highwater.settings() ? sequence_name THEN
+        RAISE undefined_object USING MESSAGE = format('the sequence "%s" has no buffer', sequence_name),
+            HINT = 'SELECT sequence FROM highwater.reserves() lists the buffers.';
+    END IF;
+    PERFORM nextval('highwater.discards');
+    FOR name IN SELECT key FROM jsonb_each(highwater.settings()) WHERE key = coalesce(sequence_name, key) LOOP
+        BEGIN
+            PERFORM highwater.lock_buffer(name);
+            PERFORM highwater.set_review(name, 0);
+            RAISE SQLSTATE 'HW000';
+        EXCEPTION WHEN SQLSTATE 'HW000' THEN
+            NULL;
+        END;
+    END LOOP;
+END $$;
+
+-- Returns the setting of one buffer or of each, its unused ids, and how long they last at the recent rate.
+CREATE OR REPLACE FUNCTION highwater.reserves(sequence_name text DEFAULT NULL) RETURNS TABLE (
+    sequence text, reserve_seconds float8, max_age_seconds float8, ids_left bigint, seconds_left float8)
+LANGUAGE sql SET search_path FROM CURRENT AS $$
+    SELECT name, reserve_ms / 1000.0, max_age_ms / 1000.0, ids,
+        CASE WHEN ids = 0 OR max_age_ms IS NOT NULL THEN 0 ELSE round(ids / nullif(ids_per_ms, 0) / 1000) END
+    FROM jsonb_object_keys(highwater.settings()) AS name, highwater.read_buffer(name), LATERAL (
+        SELECT CASE WHEN is_own AND (max_age_ms IS NULL OR NOT is_due) THEN current_ids + spare_ids ELSE 0 END) AS unused (ids)
+    WHERE name = coalesce(sequence_name, name)
+    ORDER BY name
+$$;
+
+-- Fails unless the current role can connect to a node. It takes no id.
+CREATE OR REPLACE PROCEDURE highwater.test_connection() LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM highwater.query_value('highwater', 'SELECT 1');
+END $$;
+
+-- Only the foreign server's privileges and the user mappings decide who can lease. The database may
+-- withhold these privileges by default, and pg_dump needs SELECT.
+GRANT USAGE ON SCHEMA highwater TO PUBLIC;
+GRANT USAGE, SELECT ON SEQUENCE highwater.calls TO PUBLIC;
+GRANT USAGE, SELECT, UPDATE ON SEQUENCE highwater.last_id, highwater.logged_id TO PUBLIC;
+GRANT SELECT ON SEQUENCE highwater.discards, highwater.node, highwater.dialed_ms, highwater.failing_since_ms,
+    highwater.failed_ms, highwater.gave_up_ms, highwater.cause TO PUBLIC;
+GRANT EXECUTE ON ALL ROUTINES IN SCHEMA highwater TO PUBLIC;
+
+PERFORM set_config('search_path', callers_path, true);
+END $script$;

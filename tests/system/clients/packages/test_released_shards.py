@@ -1,0 +1,347 @@
+"""Checks that the databases in tests/compat/VERSION/shards.tar.xz keep working with the current nodes and commands.
+
+That release's `highwater postgres` set them up, as tests/compat/fixture_shards.py describes. The cases use only the
+names in the manual. Add to this file, but do not adapt a case to a new script.
+
+The dumps and the node's directory have fixed addresses, so run this file under `unshare --net`, with `lo` up.
+"""
+
+import itertools
+import json
+import socket
+import subprocess
+
+import psycopg
+from buffers import BATCH, IdCase, Load, insert
+from nodes import PATIENCE, PROGRAM, wait_until
+from orm_support import class_scope
+from postgres import Postgres, programs
+from shards import SCRIPT, take, value
+from tools import ROOT, run
+
+API = "127.0.0.1:21001"
+ADDRESSES = ["--listen", API, "--peer-listen", "127.0.0.1:21101", "--postgres-listen", "127.0.0.1:21401"]
+SHARD_DUMPS = ["shard.sql", "scripted_shard.sql"]
+STAND_IN = ROOT / "clients/postgres/stand_in.sql"
+CONFLICT = 4
+CHECK_FAILED = 10
+NUMBERS = itertools.count(1)
+
+
+class Database:
+    """A new database. Its string is its address for a superuser."""
+
+    def __init__(self, server, template="template1"):
+        self.server = server
+        self.name = f"db{next(NUMBERS)}"
+        server.run(f"CREATE DATABASE {self.name} TEMPLATE {template} STRATEGY file_copy")
+
+    def __str__(self):
+        return self.address("postgres")
+
+    def address(self, user="app"):
+        return self.server.address(user, self.name)
+
+    def connect(self, user="app"):
+        return self.server.connect(user, self.name)
+
+    def run_file(self, file):
+        run(programs() / "psql", "-Xq", "-v", "ON_ERROR_STOP=1", "--single-transaction", "-f", file, str(self))
+
+    def run(self, sql, user="app"):
+        """Runs SQL on a new connection, and returns the first column of its rows."""
+        with self.connect(user) as connection:
+            cursor = connection.execute(sql)
+            return [row[0] for row in cursor] if cursor.description else []
+
+    def insert(self, table, count=1):
+        return self.run(f"INSERT INTO {table} SELECT FROM generate_series(1, {count}) RETURNING id")
+
+
+class ReleasedShards(IdCase):
+    """The cases for one archive. They share a server, and a current node that runs on the release's directory."""
+
+    ARCHIVE = None
+
+    @classmethod
+    def setUpClass(cls):
+        assert [name for _, name in socket.if_nameindex()] == ["lo"], "not in a private network namespace"
+        owner = class_scope(cls)
+        cls.files = owner.directory()
+        run("tar", "--extract", "--no-same-owner", "--file", cls.ARCHIVE, cwd=cls.files)
+        cls.keys = json.loads((cls.files / "keys.json").read_text())
+        cls.start_node()
+        owner.addCleanup(cls.kill_node)
+        cls.server = Postgres(owner)
+        cls.server.run((cls.files / "roles.sql").read_text())
+        cls.wait_for_node()
+        cls.released_marks = cls.marks()
+
+        cls.originals = [cls.restore(dump) for dump in SHARD_DUMPS]
+        cls.shards = {}
+        for upgrade in (cls.keep, cls.run_script, cls.convert):
+            shards = cls.clone_shards()
+            upgrade(*shards)
+            cls.shards |= {f"{dump} after {upgrade.__name__}": shard for dump, shard in zip(SHARD_DUMPS, shards)}
+        # The cases refill and discard the buffers, so only these inserts find them as the release left them.
+        cls.first_ids = {key["table"]: [] for key in cls.keys}
+        for shard in cls.shards.values():
+            with shard.connect() as app:
+                for table, ids in cls.first_ids.items():
+                    ids += [id for (id,) in app.execute(BATCH.replace("photos", table), [5])]
+
+    @classmethod
+    def start_node(cls):
+        command = [*PROGRAM, "serve", "--data-dir", "node", "--admin-token-file", "admin.token", *ADDRESSES]
+        with (cls.files / "log").open("a") as log:
+            cls.node = subprocess.Popen(command, cwd=cls.files, stdout=log, stderr=log)
+
+    @classmethod
+    def wait_for_node(cls):
+        cls.call("wait", "--ready")
+        cls.call("sequence", "list")  # This waits until the node has recovered.
+
+    @classmethod
+    def kill_node(cls):
+        cls.node.kill()
+        cls.node.wait()
+
+    @classmethod
+    def highwater(cls, *arguments, code=0):
+        """Runs a command that must exit with this code, and returns its standard output."""
+        command = [*PROGRAM, *map(str, arguments), "--json"]
+        done = subprocess.run(command, cwd=cls.files, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        assert done.returncode == code, f"exit code {done.returncode}: {done.stdout}{done.stderr}"
+        return json.loads(done.stdout or "null")
+
+    @classmethod
+    def call(cls, *arguments, code=0):
+        """Runs a command that uses the node."""
+        connection = ["--url", f"http://{API}", "--token-file", "admin.token", "--timeout", f"{PATIENCE:.0f}s"]
+        return cls.highwater(*arguments, *connection, code=code)
+
+    @classmethod
+    def restore(cls, dump):
+        database = Database(cls.server)
+        database.run_file(cls.files / dump)
+        return database
+
+    @classmethod
+    def clone_shard(cls, original):
+        shard = Database(cls.server, original.name)
+        shard.run((cls.files / "record-shard.sql").read_text(), "postgres")
+        return shard
+
+    @classmethod
+    def clone_shards(cls):
+        """Returns a new shard for each dump. A clone is faster than another restore."""
+        return [cls.clone_shard(original) for original in cls.originals]
+
+    @classmethod
+    def keep(cls, *databases):
+        """Leaves the release's routines in place."""
+
+    @classmethod
+    def run_script(cls, *databases):
+        for database in databases:
+            database.run_file(SCRIPT)
+
+    @classmethod
+    def convert(cls, *databases):
+        cls.call("postgres", "convert", *databases, "--yes")
+
+    @classmethod
+    def marks(cls):
+        return {each["sequence"]: int(each["high"] or 0) for each in cls.call("sequence", "list")["sequences"]}
+
+    def assert_fails_with(self, sqlstate, database, sql, user="app"):
+        with self.assertRaises(psycopg.Error) as caught:
+            database.run(sql, user)
+        self.assertEqual(caught.exception.sqlstate, sqlstate, caught.exception)
+
+    def test_first_ids_are_distinct_and_newly_granted(self):
+        """A dump has the unused ids of its buffers, which its original may have returned since."""
+        marks = self.marks()
+        for key in self.keys:
+            with self.subTest(key["table"]):
+                ids = self.first_ids[key["table"]]
+                released_mark = self.released_marks[key["sequence"]]
+
+                self.assert_distinct(ids)
+                self.assertGreater(min(ids), released_mark)
+                self.assertLessEqual(max(ids), marks[key["sequence"]])
+                self.assertEqual({(id - released_mark) % key["increment"] for id in ids}, {0})
+
+    def test_upgrade_during_inserts_fails_none_and_repeats_no_id(self):
+        scripted = self.clone_shards()
+        converted = self.clone_shards()
+        seen = []
+
+        with Load([shard.address() for shard in scripted + converted], seen, sizes=(1, 30, 300)) as load:
+            load.wait_for_ids(1)
+            self.run_script(*scripted)
+            self.convert(*converted)
+            load.wait_for_ids(3_000)
+
+        self.assert_distinct(seen)
+        self.assertLessEqual(max(seen), self.marks()["photos_id_seq"])
+
+    def test_connections_share_a_buffer_and_keep_lastval(self):
+        for name, shard in self.shards.items():
+            with self.subTest(name), shard.connect() as first, shard.connect() as second:
+                ids = [id for connection in [first, second] * 10 for id in insert(connection, 3)]
+
+                self.assert_ascending(ids)
+                self.assertEqual(value(second, "SELECT lastval()"), ids[-1])
+
+    def test_buffers_keep_their_settings(self):
+        settings = [(key["sequence"], key["reserve_seconds"], key["max_age_seconds"]) for key in self.keys]
+        buffered = [(sequence, reserve, max_age) for sequence, reserve, max_age in settings if reserve or max_age]
+        for name, shard in self.shards.items():
+            with self.subTest(name), shard.connect("guest") as guest:
+                found = guest.execute("SELECT sequence, reserve_seconds, max_age_seconds FROM highwater.reserves()")
+
+                self.assertCountEqual(found.fetchall(), buffered)
+
+    def test_advance_takes_effect_after_a_discard_or_the_maximum_age(self):
+        shards = self.shards.values()
+        tables = {"photos": "photos_id_seq", "albums": "shared:albums", "events": "events_id_seq"}
+        for shard in shards:
+            shard.run(";".join(f"INSERT INTO {table} SELECT FROM generate_series(1, 30)" for table in tables))
+        marks = self.marks()
+        floors = {table: marks[sequence] + 1_000 for table, sequence in tables.items()}
+        for table, sequence in tables.items():
+            self.call("sequence", "advance", sequence, floors[table])
+
+        self.highwater("postgres", "discard", *shards, "--sequence", "photos_id_seq")
+        for shard in shards:
+            self.assertLess(shard.insert("albums")[0], floors["albums"])
+            shard.run("CALL highwater.discard('shared:albums')", "postgres")
+        self.server.run("SELECT pg_sleep(1.1)")  # The maximum age of the ids of `events`.
+
+        for (name, shard), table in itertools.product(self.shards.items(), tables):
+            self.assertGreater(shard.insert(table)[0], floors[table], f"{table} in {name}")
+
+    def test_reserve_covers_an_outage(self):
+        for shard in self.shards.values():
+            shard.run("CALL highwater.discard()", "postgres")
+            shard.insert("photos")
+
+        self.kill_node()
+        try:
+            ids = [id for shard in self.shards.values() for id in shard.insert("photos", 100)]
+            for shard in self.shards.values():
+                self.assert_fails_with("58000", shard, "INSERT INTO events DEFAULT VALUES")
+        finally:
+            self.start_node()
+            self.wait_for_node()
+            for shard in self.shards.values():
+                wait_until(lambda shard=shard: self.can_lease(shard))
+
+        self.assert_distinct(ids)
+
+    def can_lease(self, shard):
+        """Returns whether the pause after a failed refill has ended."""
+        try:
+            return shard.insert("events")
+        except psycopg.Error as error:
+            self.assertEqual(error.sqlstate, "58000", error)
+            return False
+
+    def test_role_takes_ids_only_with_its_grant(self):
+        for name, shard in self.shards.items():
+            with self.subTest(name):
+                shard.insert("photos")
+
+                self.assert_fails_with("42501", shard, "SELECT highwater.next_id('photos_id_seq')", "guest")
+                with shard.connect("postgres") as admin, admin.transaction(force_rollback=True):
+                    admin.execute("GRANT USAGE ON FOREIGN SERVER highwater TO guest; SET ROLE guest")
+                    self.assertGreater(take(admin, "photos_id_seq")[0], 1_000_000)
+
+    def test_guard_rejects_the_loss_of_a_default_unless_it_is_off(self):
+        for name, shard in self.shards.items():
+            with self.subTest(name), shard.connect("migrator") as migrator:
+                for change in ("DROP DEFAULT", "SET DEFAULT nextval('jobs_id_seq')"):
+                    self.assert_fails_with("2BP01", shard, f"ALTER TABLE photos ALTER id {change}", "migrator")
+                warnings = []
+                migrator.add_notice_handler(lambda notice, warnings=warnings: warnings.append(notice.severity))
+
+                with migrator.transaction(force_rollback=True):
+                    migrator.execute("ALTER TABLE albums ALTER id TYPE bigint; ALTER TABLE albums RENAME TO books")
+                    migrator.execute("CREATE TABLE drafts (id serial)")
+                    migrator.execute("SET highwater.guard = off; ALTER TABLE photos ALTER id DROP DEFAULT")
+
+                self.assertEqual(warnings, ["WARNING"])
+
+    def test_check_accepts_the_shards(self):
+        report = self.call("postgres", "check", *self.shards.values())
+
+        self.assertEqual(report["problems"], [])
+        self.assertEqual([shard["sequences"] for shard in report["shards"]], [len(self.keys)] * len(self.shards))
+
+    def test_convert_adds_a_table_and_changes_a_setting(self):
+        shards = self.clone_shards()
+        for shard in shards:
+            shard.run("CREATE TABLE videos (id serial); GRANT INSERT, SELECT ON videos TO app", "migrator")
+        self.call("postgres", "check", *shards, code=CHECK_FAILED)
+
+        self.call("postgres", "convert", *shards, "--table", "videos", "--table", "events", "--reserve", "5m", "--yes")
+
+        self.call("postgres", "check", *shards)
+        for table in ("videos", "events", "photos"):
+            self.assert_distinct([id for shard in shards for id in shard.insert(table, 30)])
+        reserve = "SELECT reserve_seconds FROM highwater.reserves('events_id_seq')"
+        self.assertEqual([shard.run(reserve) for shard in shards], [[300], [300]])
+
+    def test_detach_refuses_a_shard_and_frees_its_copy(self):
+        copy = Database(self.server, self.originals[0].name)
+        shard = self.clone_shard(self.originals[0])
+
+        self.highwater("postgres", "detach", shard, "--yes", code=CONFLICT)
+        self.highwater("postgres", "detach", copy, "--yes")
+
+        self.assert_counts_locally(copy)
+
+    def test_detached_copy_counts_locally_until_it_is_converted(self):
+        copy = self.restore("detached.sql")
+        self.assert_counts_locally(copy)
+        copy.run_file(STAND_IN)
+        self.assert_counts_locally(copy)
+        self.highwater("postgres", "detach", copy, "--yes")
+        self.assert_counts_locally(copy)
+        self.call("postgres", "check", copy, code=CHECK_FAILED)
+        local_ids = copy.run("SELECT id FROM photos")
+        shard = self.clone_shard(self.originals[0])
+
+        self.convert(shard, copy)
+
+        self.call("postgres", "check", shard, copy)
+        ids = shard.insert("photos", 30) + copy.insert("photos", 30)
+        self.assert_distinct(ids + local_ids)
+        self.assertLessEqual(max(ids), self.marks()["photos_id_seq"])
+
+    def assert_counts_locally(self, copy):
+        """Checks that each key continues directly above its stored ids, and that the copy has no token."""
+        with copy.connect() as app:
+            for key in self.keys:
+                highest = value(app, f"SELECT max(id) FROM {key['table']}")
+                new_id = value(app, f"INSERT INTO {key['table']} DEFAULT VALUES RETURNING id")
+                self.assertEqual(new_id, highest + key["increment"], key["table"])
+            self.assertEqual(value(app, "SELECT count(*) FROM pg_user_mappings"), 0)
+
+    def test_dump_gives_a_restore_its_stored_ids(self):
+        self.call("backup", "current.backup")
+        restore = ["restore", "current.backup", "--data-dir", "restored", "--advance-by", 1, "--dry-run"]
+        shard = self.originals[0]
+
+        floors = self.highwater(*restore, "--floors", "shard.sql")["floors"]
+
+        stored = {key["sequence"]: shard.run(f"SELECT max(id) FROM {key['table']}")[0] for key in self.keys}
+        self.assertLessEqual(stored.items(), {floor["sequence"]: int(floor["value"]) for floor in floors}.items())
+
+
+def load_tests(loader, _tests, _pattern):
+    """Runs the cases once for each release."""
+    archives = sorted((ROOT / "tests/compat").glob("*/shards.tar.xz"))
+    classes = [type(f"Release {archive.parent.name}", (ReleasedShards,), {"ARCHIVE": archive}) for archive in archives]
+    return loader.suiteClass(map(loader.loadTestsFromTestCase, classes))
