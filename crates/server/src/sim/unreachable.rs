@@ -116,12 +116,12 @@ fn follower_that_cannot_reach_the_leader_names_the_cause_and_keeps_the_leader() 
                 assert_eq!(status, 503, "{body}");
                 assert!(body.contains("cannot connect to the leader"), "{body}");
             }
-            let failure = PeerConnectionFailureBody {
+            let failures = [PeerConnectionFailureBody {
                 node: leader,
                 unreachable_from: vec![follower],
-            };
+            }];
             for node in 1..=3 {
-                assert_eq!(connection_failures(&mut cluster, node), [failure.clone()]);
+                assert_eq!(connection_failures(&mut cluster, node), failures);
             }
 
             firewall::clear();

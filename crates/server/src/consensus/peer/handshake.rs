@@ -116,7 +116,7 @@ pub(super) async fn exchange_hello(
 ) -> Result<(Connection, HelloReply), HandshakeError> {
     let timeouts = peer_auth.timeouts();
     let started = Instant::now();
-    let exchange = send_and_receive(socket, peer_auth, address, hello);
+    let exchange = Box::pin(send_and_receive(socket, peer_auth, address, hello));
     let exchanged = timeouts.run(hello.recipient(), within, exchange).await;
     let exchanged = exchanged.ok_or(HandshakeError::TimedOut)??;
     timeouts.record(hello.recipient(), started.elapsed());

@@ -48,12 +48,13 @@ async fn client_without_the_secret_is_rejected_despite_a_valid_identity() {
 }
 
 /// Forwards connections to `to`, each after a delay, as if the node there were short of CPU.
-async fn slow_relay(to: SocketAddr, delay: Duration) -> SocketAddr {
+async fn slow_relay(to: SocketAddr, delay: Duration, tasks: &Tasks) -> SocketAddr {
     let (socket, address) = free_socket().await;
-    tokio::spawn(async move {
+    let connections = tasks.clone();
+    tasks.spawn(async move {
         loop {
             let (mut caller, _) = socket.accept().await.unwrap();
-            tokio::spawn(async move {
+            connections.spawn(async move {
                 let mut node = TcpStream::connect(to).await.unwrap();
                 tokio::time::sleep(delay).await;
                 drop(tokio::io::copy_bidirectional(&mut caller, &mut node).await);
@@ -69,7 +70,10 @@ async fn tls_handshake_that_exceeds_the_first_timeout_succeeds_on_a_later_attemp
     let (socket, _) = free_socket().await;
     let node = Node::start_with_auth(ours.clone(), socket, Timing::default());
     let within = Limits::from(Timing::default()).handshake;
-    let address = slow_relay(node.address, within * 5 / 4).await.into();
+    let tasks = Tasks::default();
+    let address = slow_relay(node.address, within * 5 / 4, &tasks)
+        .await
+        .into();
     let request = Probe {
         from: id(1),
         to: id(NODE),
