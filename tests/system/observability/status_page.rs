@@ -172,6 +172,28 @@ async fn page_marks_a_leader_without_a_quorum_as_status_does() {
         .await;
 }
 
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn page_names_a_node_that_its_peers_cannot_reach() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = three_nodes(directory.path()).await;
+    let url = cluster.url(1).unwrap();
+    let mut page = Page::open(&url).await;
+    page.wait_for("#health", |text| text == "Healthy").await;
+
+    // The page's next request gets the real status with a failed connection added.
+    let script = "{ const real = window.fetch; window.fetch = async (...request) => { \
+        const response = await real(...request); \
+        if (!response.url.endsWith('/v1/cluster')) return response; \
+        const peer_connection_failures = [{ node: 1, unreachable_from: [2, 3] }]; \
+        return Response.json({ ...await response.json(), peer_connection_failures }); }; }";
+    page.run(script).await;
+
+    let named = |text: &str| text == "Nodes 2, 3 cannot connect to node 1.";
+    page.wait_for("#loss .detail", named).await;
+    page.wait_for("#health", |text| text == "Degraded").await;
+}
+
 /// Compares the page's copy of the rule for available voters with the original, on each side of
 /// each threshold.
 async fn assert_page_counts_voters_as_the_node_does(page: &mut Page, url: &str) {

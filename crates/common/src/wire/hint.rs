@@ -70,8 +70,8 @@ hints! {
         CHECK_QUORUM = "retry; if the error persists, check with "
             ["GET /v1/cluster" => "`highwater cluster status`"]
             " that a majority of the voters is running and reachable";
-        OPEN_PEER_PORT = "retry on another node, and allow connections from this node to the \
-            leader's peer address; " ["GET /v1/cluster" => "`highwater cluster status`"]
+        OPEN_PEER_PORT = "retry on another node, and allow this node and the leader to connect to \
+            each other's peer address; " ["GET /v1/cluster" => "`highwater cluster status`"]
             " lists the addresses";
         FREE_DISK_SPACE = "free disk space on the nodes, and leases resume automatically; "
             ["GET /v1/cluster" => "`highwater cluster status`"] " shows which disks are full";

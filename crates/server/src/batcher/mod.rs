@@ -82,6 +82,9 @@ pub(crate) enum SubmitError {
     /// Not applied: this node hears from the leader, but cannot forward the request to it.
     #[error("this node cannot connect to the leader")]
     LeaderUnreachable,
+    /// Not applied: this node does not hear from the leader, which cannot connect to it.
+    #[error("the leader cannot connect to this node")]
+    UnreachableFromLeader,
     /// Not applied: the request was still queued at its deadline.
     #[error("the request timed out in this node's queue")]
     ExpiredInQueue,
@@ -211,10 +214,12 @@ impl Handle {
 
 fn no_leader_error(consensus: &Consensus) -> SubmitError {
     if consensus.is_leader_unreachable() {
-        SubmitError::LeaderUnreachable
-    } else {
-        SubmitError::NoLeader
+        return SubmitError::LeaderUnreachable;
     }
+    if consensus.monitor.is_unreachable_from_leader() {
+        return SubmitError::UnreachableFromLeader;
+    }
+    SubmitError::NoLeader
 }
 
 /// Runs `work`, or returns `None` as soon as `abandoned` is cancelled.

@@ -30,9 +30,18 @@ impl RaftHandle {
         self.forms_quorum_with(connected)
     }
 
+    /// Returns whether the peers that this node reaches form a quorum without it.
+    pub(super) fn reaches_quorum_of_others(&self) -> bool {
+        self.is_quorum(&self.peers().reachable())
+    }
+
     fn forms_quorum_with(&self, mut nodes: BTreeSet<NodeId>) -> bool {
         nodes.insert(self.node());
-        is_quorum(&nodes, self.membership().membership().get_joint_config())
+        self.is_quorum(&nodes)
+    }
+
+    fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        is_quorum(nodes, self.membership().membership().get_joint_config())
     }
 
     /// Returns whether this node hears from its leader, but cannot connect to it to forward

@@ -189,9 +189,17 @@ impl RaftHandle {
         }
     }
 
-    /// Returns whether this node's Raft has yet to learn of `leadership`.
+    /// Returns whether this node's Raft has yet to learn that `leadership` has won its election.
     pub(super) fn has_missed(&self, leadership: Leadership) -> bool {
-        *self.vote().leader_id() < leadership && leadership.node_id != self.node()
+        if leadership.node_id == self.node() {
+            return false;
+        }
+        let vote = self.vote();
+        // A node to which the winner cannot connect knows it only as a candidate.
+        if *vote.leader_id() == leadership {
+            return !vote.is_committed();
+        }
+        *vote.leader_id() < leadership
     }
 
     /// Records that a peer has applied an entry of a leadership that Raft has missed.

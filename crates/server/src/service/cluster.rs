@@ -50,6 +50,8 @@ pub(crate) enum NotReady {
     NoLeader,
     /// This node hears from the leader, but cannot connect to it.
     LeaderUnreachable,
+    /// This node does not hear from the leader, which cannot connect to it.
+    UnreachableFromLeader,
     /// Stalled disks leave too few available voters for a quorum.
     QuorumStalled,
     DiskFull,
@@ -109,6 +111,9 @@ impl ServiceHandle {
             return Err(NotReady::QuorumStalled);
         }
         if !consensus.has_leader_contact() {
+            if consensus.monitor.is_unreachable_from_leader() {
+                return Err(NotReady::UnreachableFromLeader);
+            }
             return Err(NotReady::NoLeader);
         }
         if consensus.is_leader_unreachable() {

@@ -237,7 +237,9 @@ fn submit_kind(error: SubmitError) -> Kind {
     match error {
         SubmitError::Overloaded | SubmitError::ExpiredInQueue => overloaded(),
         SubmitError::NoLeader => no_leader(),
-        SubmitError::LeaderUnreachable => kind(ProblemCode::NoLeader, hint::OPEN_PEER_PORT),
+        SubmitError::LeaderUnreachable | SubmitError::UnreachableFromLeader => {
+            kind(ProblemCode::NoLeader, hint::OPEN_PEER_PORT)
+        }
         SubmitError::DiskFull => kind(ProblemCode::DiskFull, hint::FREE_DISK_SPACE),
         SubmitError::DiskStuck => kind(
             ProblemCode::DiskStuck,

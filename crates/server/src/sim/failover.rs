@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use highwater_common::sequence::RangeCount;
+use reqwest::{Method, Request};
 use tokio::io::copy_bidirectional;
 use tokio::task::JoinSet;
 use turmoil::Sim;
@@ -13,11 +14,11 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use super::disks::{DiskFault, MachineDisk};
 use super::firewall;
-use super::machine::{KilledHosts, Machine, PEER_PORT, name};
+use super::machine::{KilledHosts, Machine, PEER_PORT, name, url};
 use super::observer::{Observer, wait_ms};
 use super::processes::run_seeded;
 use super::run::memory_directory;
-use super::workers;
+use super::{transport, workers};
 use crate::config::Timing;
 
 /// Enough for an election and a grant on this network.
@@ -464,8 +465,12 @@ fn transfer_does_not_pause_grants_for_a_slow_follower() {
         cluster.run_ms(50);
 
         cluster.sim.hold(name(leader), name(fast));
-        let operator = workers::client([leader].into_iter());
-        cluster.start_client(async move { operator.transfer_leader(None).await });
+        // A client would first read the status, which waits for the late follower.
+        let path = format!("{}/v1/cluster/transfer-leader", url(leader));
+        cluster.start_client(transport::send(Request::new(
+            Method::POST,
+            path.parse().unwrap(),
+        )));
         cluster.run_ms(DELAY_MS);
         cluster.sim.release(name(leader), name(fast));
 

@@ -18,6 +18,7 @@ const SETTLE_MS: u64 = 5_000;
 const PRIORITY_MS: u64 = 8_500;
 /// Longer than a node takes to reconnect and to grant.
 const RECONNECT_TIME: Duration = Duration::from_secs(2);
+const LEASE: &str = "/v1/sequences/photos/leases?timeout=100ms";
 
 /// Blocks the connections from each of `sources` to the node `to`.
 fn block(sources: &[u64], to: u64, action: Action) {
@@ -71,6 +72,31 @@ fn leader_that_a_majority_cannot_reach_gives_way() {
     });
 }
 
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn former_leader_reports_its_successor_and_names_the_cause() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let former = cluster.leader();
+
+        block(&followers(&cluster, 3), former, Action::Reject);
+        cluster.run_idle_ms(SETTLE_MS);
+
+        let client = workers::client([former].into_iter());
+        let status = cluster.run_client(async move { client.cluster().await.unwrap() });
+        assert_ne!(cluster.leader(), former);
+        assert_eq!(status.leader, Some(cluster.leader()));
+        for (method, path) in [(Method::GET, "/readyz"), (Method::POST, LEASE)] {
+            let (status, body) = request(&mut cluster, former, method, path);
+            assert_eq!(status, 503, "{body}");
+            assert!(
+                body.contains("the leader cannot connect to this node"),
+                "{body}"
+            );
+        }
+    });
+}
+
 /// The new leader can still connect to the preferred node, which in turn reaches all others.
 #[test]
 #[ignore = "slow: run scripts/test-faults"]
@@ -110,7 +136,7 @@ fn follower_that_cannot_reach_the_leader_names_the_cause_and_keeps_the_leader() 
             for (method, path) in [
                 (Method::GET, "/readyz"),
                 (Method::GET, "/v1/sequences/photos?timeout=100ms"),
-                (Method::POST, "/v1/sequences/photos/leases?timeout=100ms"),
+                (Method::POST, LEASE),
             ] {
                 let (status, body) = request(&mut cluster, follower, method, path);
                 assert_eq!(status, 503, "{body}");

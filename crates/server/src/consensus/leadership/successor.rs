@@ -223,9 +223,9 @@ impl LeaderTransfer {
             let connectivity = self.handle.connectivity_of(id, member, deadline).await;
             connectivity.ok_or(silent)?.is_connected_to_quorum
         } else {
-            // An earlier release cannot report its connections. Unless the network works for this
-            // node, that voter might depose it and then fail to win the election.
-            self.handle.is_connected_to_quorum()
+            // An earlier release cannot report its connections. It can probably win, unless it needs
+            // the vote of this node, which too few voters reach.
+            self.handle.is_connected_to_quorum() || self.handle.reaches_quorum_of_others()
         };
         is_connected.then_some(()).ok_or(Obstacle::NotConnected)
     }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::LeaderTransfer;
+use super::transfer::TransferError;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 
@@ -26,10 +27,10 @@ impl LeaderTransfer {
         if Bug::UnreachableLeaderKept.is_injected() {
             return;
         }
-        let mut last_logged = None;
+        let mut has_logged_failure = false;
         loop {
             if !self.stays_unreachable().await {
-                last_logged = None;
+                has_logged_failure = false;
                 sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -37,21 +38,24 @@ impl LeaderTransfer {
                 reached = ?self.handle.peers().reachable(),
                 "giving up leadership because too few voters can connect to this node"
             );
-            let result = self
+            match self
                 .transfer_leader_if(None, || self.is_unreachable())
-                .await;
-            // The successor may be unable to connect to this node too, so the result can be an
-            // error although it has taken over.
-            if self.handle.leadership().is_none() {
-                tracing::warn!(
-                    "gave up leadership because too few voters can connect to this node"
-                );
-            } else if let Err(error) = result
-                && self.is_unreachable()
-                && last_logged.as_ref() != Some(&error)
+                .await
             {
-                tracing::warn!(%error, "too few voters can connect to this leader, but leadership transfer failed");
-                last_logged = Some(error);
+                // A successor that cannot connect to this node takes over without its knowledge.
+                Ok(peer) | Err(TransferError::NoNewLeader { to: peer, .. }) => tracing::warn!(
+                    %peer,
+                    "asked another node to lead because too few voters can connect to this one"
+                ),
+                Err(TransferError::NotNeeded | TransferError::NotLeader) => {}
+                Err(_) if has_logged_failure => {}
+                Err(error) => {
+                    tracing::warn!(
+                        %error,
+                        "too few voters can connect to this leader, but leadership transfer failed"
+                    );
+                    has_logged_failure = true;
+                }
             }
         }
     }

@@ -10,6 +10,7 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
 use super::Monitor;
+use crate::consensus::handle::Leader;
 use crate::consensus::peer::messages::{Capability, ClusterView};
 use crate::types::NodeId;
 
@@ -50,6 +51,15 @@ impl Monitor {
     /// Returns each running member to which others cannot connect, with those other members.
     pub(crate) fn connection_failures(&self) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
         self.failed_connections.lock().ignore_poison().by_target()
+    }
+
+    /// Returns whether the leader has reported that it cannot connect to this node.
+    pub(crate) fn is_unreachable_from_leader(&self) -> bool {
+        let Leader::Remote(leader, _) = self.handle.leader() else {
+            return false;
+        };
+        let sources = self.connection_failures().remove(&self.handle.node());
+        sources.is_some_and(|sources| sources.contains(&leader))
     }
 
     /// Queries the connections of the members that replied to a poll.

@@ -52,6 +52,10 @@ impl ClientSession {
                 ProblemCode::NoLeader,
                 "this node cannot connect to the leader",
             ),
+            Err(NotReady::UnreachableFromLeader) => (
+                ProblemCode::NoLeader,
+                "the leader cannot connect to this node",
+            ),
             Err(NotReady::QuorumStalled) => (
                 ProblemCode::NoLeader,
                 "too few voters can write to their disks",

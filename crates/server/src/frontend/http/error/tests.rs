@@ -80,6 +80,7 @@ fn service_errors() -> Vec<ServiceError> {
         SubmitError::DiskStuck.into(),
         SubmitError::NoLeader.into(),
         SubmitError::LeaderUnreachable.into(),
+        SubmitError::UnreachableFromLeader.into(),
         SubmitError::Stopping.into(),
         SubmitError::TimedOut.into(),
         SubmitError::LeaderLost.into(),

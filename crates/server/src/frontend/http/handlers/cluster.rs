@@ -96,6 +96,9 @@ pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
         Err(NotReady::DiskStuck) => "disk does not answer\n",
         Err(NotReady::NoLeader) => "no leader\n",
         Err(NotReady::LeaderUnreachable) => "no leader: this node cannot connect to the leader\n",
+        Err(NotReady::UnreachableFromLeader) => {
+            "no leader: the leader cannot connect to this node\n"
+        }
         Err(NotReady::QuorumStalled) => "no quorum: too few voters can write to their disks\n",
         Err(NotReady::DiskFull) => "disk full\n",
         Err(NotReady::Joining) => "joining\n",
