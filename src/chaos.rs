@@ -8,8 +8,8 @@
 //! through the client, and passes the history to the checker.
 
 pub use highwater_harness::{
-    ClaimedPort, ClusterSize, Flow, FlowFault, HarnessError, Link, LocalCluster, Network,
-    ProcessUse, Program, Proxy, disk_use,
+    ClaimedPort, ClusterSize, ConnectionFault, Flow, FlowFault, HarnessError, Link, LocalCluster,
+    Network, ProcessUse, Program, Proxy, disk_use,
 };
 #[cfg(feature = "cli")]
 pub use highwater_harness::{

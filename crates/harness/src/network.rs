@@ -9,11 +9,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use highwater_common::sync::IgnorePoison as _;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
 
 use crate::HarnessError;
 use crate::dialer::dialer_of;
+use crate::firewall::{ConnectionFault, Firewall};
 use crate::flow::{Flow, FlowFault};
+use crate::node::POLL_INTERVAL;
 use crate::proxy::{Link, accept, listen};
 
 /// The links between all nodes. Dropping it closes them.
@@ -24,6 +28,7 @@ use crate::proxy::{Link, accept, listen};
 pub struct Network {
     flows: Flows,
     callers: Callers,
+    firewall: Firewall,
     proxies: JoinSet<()>,
 }
 
@@ -89,11 +94,63 @@ pub(crate) struct PeerPort {
     pub(crate) listen_address: SocketAddr,
 }
 
+/// The proxy in front of one node's peer port.
+#[derive(Debug, Clone)]
+struct PeerProxy {
+    port: PeerPort,
+    flows: Flows,
+    callers: Callers,
+    firewall: Firewall,
+}
+
+impl PeerProxy {
+    /// Serves connections. Stops listening while the firewall rejects all callers, so that the
+    /// kernel refuses their connections.
+    async fn run(self, mut listener: TcpListener) {
+        let mut connections = JoinSet::new();
+        loop {
+            let serve = |stream, from| self.clone().serve(stream, from);
+            tokio::select! {
+                () = accept(listener, &mut connections, serve) => {}
+                () = self.firewall.wait_until_closed(self.port.node) => {}
+            }
+            self.firewall.wait_until_open(self.port.node).await;
+            listener = self.listen_again().await;
+        }
+    }
+
+    /// Listens on the proxy's port, which is still claimed. Retries, because a child process holds
+    /// the previous listener between its fork and its exec.
+    async fn listen_again(&self) -> TcpListener {
+        loop {
+            if let Ok(listener) = listen(self.port.advertised).await {
+                return listener;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Forwards a connection with the faults of its caller. Closes it if the caller is unknown.
+    async fn serve(self, stream: TcpStream, from: SocketAddr) {
+        let Some(caller) = self.callers.identify((from, self.port.advertised)).await else {
+            return;
+        };
+        let Some(link) = self.flows.link(caller, self.port.node) else {
+            return;
+        };
+        let connection = link.serve(stream, self.port.listen_address);
+        self.firewall
+            .filter(caller, self.port.node, connection)
+            .await;
+    }
+}
+
 impl Network {
     pub(crate) async fn start(ports: &[PeerPort]) -> Result<Self, HarnessError> {
         let mut network = Self {
             flows: Flows::default(),
             callers: Callers::default(),
+            firewall: Firewall::default(),
             proxies: JoinSet::new(),
         };
         for port in ports {
@@ -106,18 +163,13 @@ impl Network {
     pub(crate) async fn add(&mut self, port: PeerPort) -> Result<(), HarnessError> {
         let listener = listen(port.advertised).await?;
         self.flows.add(port.node);
-        let flows = self.flows.clone();
-        let callers = self.callers.clone();
-        let link_of = move |from| {
-            let flows = flows.clone();
-            let callers = callers.clone();
-            async move {
-                let caller = callers.identify((from, port.advertised)).await?;
-                flows.link(caller, port.node)
-            }
+        let proxy = PeerProxy {
+            port,
+            flows: self.flows.clone(),
+            callers: self.callers.clone(),
+            firewall: self.firewall.clone(),
         };
-        self.proxies
-            .spawn(accept(listener, port.listen_address, link_of));
+        self.proxies.spawn(proxy.run(listener));
         Ok(())
     }
 
@@ -167,8 +219,180 @@ impl Network {
         self.set_where(FlowFault::Hold, |from, to| !together(from, to));
     }
 
+    /// Sets the fault on the new and established connections that `caller` opens to `node`. The
+    /// connections that `node` opens to `caller` keep working.
+    pub fn block(&self, caller: u64, node: u64, fault: ConnectionFault) {
+        self.firewall.block(caller, node, fault);
+    }
+
+    /// Sets the fault on all new and established connections to `node`, and takes precedence over
+    /// [`Self::block`]. The connections that `node` opens keep working.
+    pub fn block_to(&self, node: u64, fault: ConnectionFault) {
+        self.firewall.block_to(node, fault);
+    }
+
+    /// Returns how often a fault of a flow or a connection has taken effect.
+    pub(crate) fn hits(&self) -> u64 {
+        self.flows().iter().map(Flow::hits).sum::<u64>() + self.firewall.hits()
+    }
+
     /// Clears all faults.
     pub fn heal(&self) {
         self.set_all(FlowFault::None);
+        self.firewall.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::time::Duration;
+
+    use futures::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::ClaimedPort;
+
+    const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+
+    /// A network of nodes 1 to 3, all of which this process plays.
+    struct Fixture {
+        network: Network,
+        proxies: BTreeMap<u64, ClaimedPort>,
+        listeners: BTreeMap<u64, TcpListener>,
+    }
+
+    /// The two ends of a connection through a proxy.
+    struct Ends {
+        caller: TcpStream,
+        node: TcpStream,
+    }
+
+    impl Fixture {
+        async fn new() -> Self {
+            let proxies: BTreeMap<_, _> = (1..).zip(ClaimedPort::claim(3).unwrap()).collect();
+            let mut network = Network::start(&[]).await.unwrap();
+            let mut listeners = BTreeMap::new();
+            for (&node, proxy) in &proxies {
+                let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+                let port = PeerPort {
+                    node,
+                    advertised: proxy.address(),
+                    listen_address: listener.local_addr().unwrap(),
+                };
+                network.add(port).await.unwrap();
+                listeners.insert(node, listener);
+            }
+            Self {
+                network,
+                proxies,
+                listeners,
+            }
+        }
+
+        async fn dial(&self, caller: u64, node: u64) -> io::Result<TcpStream> {
+            self.network.callers.lock().clear();
+            self.network.register_process(caller, std::process::id());
+            TcpStream::connect(self.proxies[&node].address()).await
+        }
+
+        async fn accept(&self, node: u64) -> TcpStream {
+            let accepted = timeout(WAIT_TIMEOUT, self.listeners[&node].accept()).await;
+            accepted.unwrap().unwrap().0
+        }
+
+        /// Opens a connection, and checks that it carries data in both directions.
+        async fn connect(&self, caller: u64, node: u64) -> Ends {
+            let mut ends = Ends {
+                caller: self.dial(caller, node).await.unwrap(),
+                node: self.accept(node).await,
+            };
+            ends.send().await;
+            ends.receive().await;
+            ends
+        }
+    }
+
+    impl Ends {
+        async fn send(&mut self) {
+            self.caller.write_u8(1).await.unwrap();
+            self.node.write_u8(2).await.unwrap();
+        }
+
+        async fn receive(&mut self) {
+            assert_eq!(read(&mut self.node).await.unwrap(), 1);
+            assert_eq!(read(&mut self.caller).await.unwrap(), 2);
+        }
+    }
+
+    async fn read(stream: &mut TcpStream) -> io::Result<u8> {
+        timeout(WAIT_TIMEOUT, stream.read_u8()).await.unwrap()
+    }
+
+    async fn wait_until(mut holds: impl AsyncFnMut() -> bool) {
+        let poll = async {
+            while !holds().await {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        timeout(WAIT_TIMEOUT, poll).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn drop_stalls_only_the_connections_of_one_ordered_pair() {
+        let fixture = Fixture::new().await;
+        let mut established = fixture.connect(1, 2).await;
+        let mut reverse = fixture.connect(2, 1).await;
+
+        fixture.network.block(1, 2, ConnectionFault::Drop);
+
+        established.send().await;
+        let _new = fixture.dial(1, 2).await.unwrap();
+        wait_until(async || fixture.network.hits() == 2).await;
+        reverse.send().await;
+        reverse.receive().await;
+        fixture.connect(1, 3).await;
+        assert!(established.node.read_u8().now_or_never().is_none());
+        assert!(established.caller.read_u8().now_or_never().is_none());
+        assert!(fixture.listeners[&2].accept().now_or_never().is_none());
+        fixture.connect(3, 2).await;
+        fixture.network.heal();
+        established.receive().await;
+        fixture.accept(2).await;
+    }
+
+    #[tokio::test]
+    async fn reject_closes_only_the_connections_of_one_ordered_pair() {
+        let fixture = Fixture::new().await;
+        let mut established = fixture.connect(1, 2).await;
+
+        fixture.network.block(1, 2, ConnectionFault::Reject);
+
+        read(&mut established.caller).await.unwrap_err();
+        let mut new = fixture.dial(1, 2).await.unwrap();
+        read(&mut new).await.unwrap_err();
+        assert_eq!(fixture.network.hits(), 2);
+        fixture.connect(2, 1).await;
+        fixture.connect(3, 2).await;
+        fixture.network.heal();
+        fixture.connect(1, 2).await;
+    }
+
+    #[tokio::test]
+    async fn reject_of_all_callers_refuses_connections_until_healed() {
+        let fixture = Fixture::new().await;
+        let mut established = fixture.connect(1, 2).await;
+
+        fixture.network.block_to(2, ConnectionFault::Reject);
+
+        read(&mut established.caller).await.unwrap_err();
+        assert_eq!(fixture.network.hits(), 1);
+        fixture.connect(2, 1).await;
+        let is_refusal = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+        wait_until(async || fixture.dial(3, 2).await.is_err_and(is_refusal)).await;
+        fixture.network.heal();
+        wait_until(async || fixture.dial(3, 2).await.is_ok()).await;
     }
 }

@@ -1,6 +1,5 @@
 //! A TCP proxy that injects network faults into the connections to a node.
 
-use std::future::ready;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -37,7 +36,15 @@ impl Link {
         self.requests.is(FlowFault::Cut) || self.answers.is(FlowFault::Cut)
     }
 
-    async fn serve(&self, caller: TcpStream, to: SocketAddr) -> io::Result<()> {
+    /// Forwards the connection to `to` until it ends. Closes it if the link is cut.
+    pub(crate) async fn serve(self, caller: TcpStream, to: SocketAddr) {
+        if !self.is_cut() {
+            // Ignore the error: both ends see the connection close.
+            drop(self.forward(caller, to).await);
+        }
+    }
+
+    async fn forward(&self, caller: TcpStream, to: SocketAddr) -> io::Result<()> {
         let node = TcpStream::connect(to).await?;
         node.set_nodelay(true)?;
         caller.set_nodelay(true)?;
@@ -80,9 +87,10 @@ impl Proxy {
             .map_err(|source| HarnessError::Proxy { source })?;
         let mut task = JoinSet::new();
         let same = link.clone();
-        task.spawn(accept(listener, to, move |_caller| {
-            ready(Some(same.clone()))
-        }));
+        task.spawn(async move {
+            let serve = |caller, _from| same.clone().serve(caller, to);
+            accept(listener, &mut JoinSet::new(), serve).await;
+        });
         Ok(Self {
             address,
             link,
@@ -106,29 +114,22 @@ pub(crate) async fn listen(at: SocketAddr) -> Result<TcpListener, HarnessError> 
     listener.map_err(|source| HarnessError::Proxy { source })
 }
 
-/// Accepts connections and forwards each over the link that `link_of` returns for its source
-/// address. Closes a connection that has no link or whose link is cut.
-pub(crate) async fn accept<L: Future<Output = Option<Link>> + Send + 'static>(
+/// Accepts connections, and runs `serve` in `connections` with each one and its source address.
+/// Never returns. Cancelling it closes the listener, but not the connections.
+pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
-    to: SocketAddr,
-    link_of: impl Fn(SocketAddr) -> L,
+    connections: &mut JoinSet<()>,
+    serve: impl Fn(TcpStream, SocketAddr) -> F,
 ) {
-    let mut connections = JoinSet::new();
     loop {
         // Reap finished connection tasks.
         while connections.try_join_next().is_some() {}
-        let Ok((caller, address)) = listener.accept().await else {
+        let Ok((caller, from)) = listener.accept().await else {
             // Accept errors, such as too many open files, are transient.
             tokio::task::yield_now().await;
             continue;
         };
-        let link = link_of(address);
-        connections.spawn(async move {
-            if let Some(link) = link.await.filter(|link| !link.is_cut()) {
-                // Ignore the error: both ends see the connection close.
-                drop(link.serve(caller, to).await);
-            }
-        });
+        connections.spawn(serve(caller, from));
     }
 }
 
