@@ -87,6 +87,8 @@ kinds! {
     Isolate "isolate" Links Nothing "partition one node from all others"
     Split "split" Links Nothing "partition a minority from the majority"
     OneWay "one-way" Links Nothing "block traffic to or from one node"
+    FirewallDrop "firewall-drop" Links Nothing "drop the connections that some nodes open"
+    FirewallReject "firewall-reject" Links Nothing "reject the connections that some nodes open"
     Bridge "bridge" Links Nothing "partition two groups that share one node"
     Ring "ring" Links FiveNodes "connect each node to two neighbors only"
     Apart "apart" Links Nothing "partition every node from every other"

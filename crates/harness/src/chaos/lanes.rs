@@ -90,6 +90,7 @@ impl RunContext<'_> {
             Fault::Copies(subset) => self.start_copies(subset, lasts).await,
             Fault::Damage(victim, damage) => self.damage_directory(victim, damage).await,
             Fault::Links(scope, fault) => self.fault_links(scope, fault, lasts).await,
+            Fault::Firewall(scope, fault) => self.fault_connections(scope, fault, lasts).await,
             Fault::LostReplies(every) => self.lost_replies(every, lasts).await,
             Fault::Stop(victim) => self.stop(victim, lasts).await,
             Fault::SlowSync(victim, delay_ms) => {

@@ -22,7 +22,7 @@ pub(super) const FSYNC_MS: u32 = 250;
 /// The number of consecutive leases. Together they take longer than an election timeout.
 const LEASES: usize = 5;
 /// Time allowed for each lease. Covers many elections on a busy machine.
-const GRANT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const GRANT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Replaces `GRANT_TIMEOUT` for an injected stall, which no amount of waiting ends.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -57,7 +57,7 @@ impl RunContext<'_> {
         }
         let faults = faults.join(" and ");
         self.log(format_args!("checking for grants with {faults}"));
-        match self.lease_in_turn(nodes, timeout).await? {
+        match self.lease_in_turn(nodes, LEASES, timeout).await? {
             None => self.log(format_args!("{LEASES} leases were granted with {faults}")),
             Some(error) => self.report_violation(
                 "I10",
@@ -67,11 +67,12 @@ impl RunContext<'_> {
         self.lift_faults(&*self.cluster.lock().await)
     }
 
-    /// Leases through the nodes in turn until `LEASES` are granted. Returns the last error if none
+    /// Leases through the nodes in turn until `leases` are granted. Returns the last error if none
     /// is granted for `timeout`.
-    async fn lease_in_turn(
+    pub(super) async fn lease_in_turn(
         &self,
         nodes: &NodeEndpoints<'_>,
+        leases: usize,
         timeout: Duration,
     ) -> Result<Option<String>, HarnessError> {
         // The first sequence is uncached, so each of its grants needs a commit.
@@ -81,7 +82,7 @@ impl RunContext<'_> {
         let mut granted = 0;
         let mut last_grant = Instant::now();
         for (node, url) in nodes.urls.iter().cycle() {
-            let name = format!("latency-{node}");
+            let name = format!("check-{node}");
             let worker = nodes.recorded.worker(name, *node, &[url], sequence)?;
             match worker.lease(RangeCount::ONE).await {
                 Ok(_) => {
@@ -91,7 +92,7 @@ impl RunContext<'_> {
                 Err(error) if timeout < last_grant.elapsed() => return Ok(Some(error.to_string())),
                 Err(_) => {}
             }
-            if granted == LEASES {
+            if granted == leases {
                 break;
             }
         }

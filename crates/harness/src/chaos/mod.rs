@@ -9,6 +9,7 @@ mod corruption;
 mod coverage;
 mod directories;
 mod disks;
+mod firewall_check;
 mod kind;
 mod lanes;
 mod latency_check;

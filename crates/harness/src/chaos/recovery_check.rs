@@ -23,7 +23,7 @@ pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl RunContext<'_> {
     /// Lifts all faults, restarts all nodes, and checks that the cluster recovers. Runs the latency
-    /// check once the nodes are ready. Returns the time that the recovery took.
+    /// and firewall checks once the nodes are ready. Returns the time that the recovery took.
     pub(super) async fn check_recovery(&self) -> Result<Duration, HarnessError> {
         let started = Instant::now();
         let mut cluster = self.cluster.lock().await;
@@ -41,14 +41,15 @@ impl RunContext<'_> {
         self.log(format_args!(
             "all faults lifted; waiting for nodes {ids:?} to recover"
         ));
-        self.wait_until_ready(started + RECOVERY_TIMEOUT).await;
+        self.wait_until_ready().await;
         self.check_protocols_grant(&ids).await;
         let ready = Instant::now();
         // After a violation, latency may not be the only fault.
         if self.findings.borrow().is_empty() {
             self.check_grants_under_latency(&nodes).await?;
         }
-        // The latency check does not count as recovery time.
+        self.check_grants_behind_firewall(&nodes).await?;
+        // The latency and firewall checks do not count as recovery time.
         let started = started + ready.elapsed();
         let deadline = started + RECOVERY_TIMEOUT;
         nodes.recorded.stop_workers().await?;
@@ -86,7 +87,9 @@ impl RunContext<'_> {
         self.disks.lift_all(cluster)
     }
 
-    async fn wait_until_ready(&self, deadline: Instant) {
+    /// Waits until all nodes are ready. Reports a violation after `RECOVERY_TIMEOUT`.
+    pub(super) async fn wait_until_ready(&self) {
+        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         loop {
             let status_client = self.cluster.lock().await.status_client();
             let Some(unready) = status_client.first_unready().await else {

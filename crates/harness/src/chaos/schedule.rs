@@ -16,6 +16,7 @@ use rand::{Rng as _, SeedableRng as _};
 use super::copies::{Subset, Witness};
 use super::kind::{Kind, Lane};
 use super::latency_check::FSYNC_MS;
+use crate::firewall::ConnectionFault;
 use crate::flow::FlowFault;
 
 /// Pause between two faults of a lane, so that grants can make progress.
@@ -30,6 +31,8 @@ const STOP_MS_MAX: u64 = 30_000;
 const STOP_PART: u32 = 6;
 /// Longer than a leader waits for its disk before it transfers leadership.
 const HANG_MS: RangeInclusive<u64> = 3_200..=5_000;
+/// From too short for the nodes to react to longer than they need to replace an unreachable leader.
+const FIREWALL_MS: RangeInclusive<u64> = 200..=5_000;
 const SLOW_MS: RangeInclusive<u32> = 5..=FSYNC_MS;
 /// The longest delays are enough to trigger an election by delaying heartbeats.
 const DELAY_MS: RangeInclusive<u64> = 1..=300;
@@ -70,6 +73,19 @@ pub(crate) enum LinkScope {
     Across,
 }
 
+/// The connections that a firewall fault affects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConnectionScope {
+    /// All connections to one node.
+    To(Victim),
+    /// All connections that one node opens.
+    From(Victim),
+    /// The connections that one node opens to one other node. The value seeds the choice.
+    Pair(u64),
+    /// The connections of any non-empty set of ordered pairs. The value seeds the choice.
+    Pairs(u64),
+}
+
 /// The damage done to the data directory of a stopped node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Damage {
@@ -103,6 +119,7 @@ pub(crate) enum Fault {
     Copies(Subset),
     Damage(Victim, Damage),
     Links(LinkScope, FlowFault),
+    Firewall(ConnectionScope, ConnectionFault),
     LostReplies(NonZeroU64),
     Stop(Victim),
     SlowSync(Victim, u32),
@@ -215,8 +232,24 @@ impl Steps {
             Kind::Backup => Fault::Backup(victim),
             Kind::MoveLeader => Fault::MoveLeader,
             Kind::LostReplies => Fault::LostReplies(self.number(LOSE_EVERY)),
+            Kind::FirewallDrop => self.firewall(victim, ConnectionFault::Drop),
+            Kind::FirewallReject => self.firewall(victim, ConnectionFault::Reject),
             _ => self.links(kind, victim),
         }
+    }
+
+    fn firewall(&mut self, victim: Victim, fault: ConnectionFault) -> Fault {
+        let seed = self.rng.random();
+        // Favor the leader: if no node can dial it, its heartbeats still prevent an election.
+        let scope = self.one_of(&[
+            ConnectionScope::To(Victim::Leader),
+            ConnectionScope::To(Victim::Leader),
+            ConnectionScope::To(victim),
+            ConnectionScope::From(victim),
+            ConnectionScope::Pair(seed),
+            ConnectionScope::Pairs(seed),
+        ]);
+        Fault::Firewall(scope, fault)
     }
 
     fn links(&mut self, kind: Kind, victim: Victim) -> Fault {
@@ -246,6 +279,7 @@ impl Steps {
                 self.millis(STOP_MS_MIN..=max.max(STOP_MS_MIN))
             }
             Kind::HungSync => self.millis(HANG_MS),
+            Kind::FirewallDrop | Kind::FirewallReject => self.millis(FIREWALL_MS),
             _ => self.millis(DURATION_MS).mul_f64(self.time_scale),
         }
     }
@@ -334,6 +368,9 @@ mod tests {
             "Links(From(Leader), Cut",
             "Links(Across, Hold",
             "Links(All, Delay",
+            "Firewall(To(Leader), Drop",
+            "Firewall(To(Leader), Reject",
+            "Firewall(Pairs(",
         ] {
             assert!(
                 faults.iter().any(|fault| fault.starts_with(shape)),
