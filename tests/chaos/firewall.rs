@@ -84,9 +84,10 @@ async fn follower_that_cannot_dial_the_leader_reports_the_cause_and_recovers() {
     let leader_url = fixture.url(leader);
     let follower_url = fixture.url(follower);
 
+    // With a stable leader's long timeouts, the follower notices a dropped connection much later.
     fixture
         .network()
-        .block(follower, leader, ConnectionFault::Drop);
+        .block(follower, leader, ConnectionFault::Reject);
 
     wait_for(async || {
         let (status, body) = request(&follower_url, "GET", "/readyz").await;
