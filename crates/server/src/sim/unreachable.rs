@@ -78,8 +78,14 @@ fn former_leader_reports_its_successor_and_names_the_cause() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, name);
         let former = cluster.leader();
+        let followers = followers(&cluster, 3);
+        // The former leader's last heartbeats then arrive while its successor is still a candidate.
+        for follower in &followers {
+            let database = &cluster.disk(*follower).database;
+            database.set_sync_time(Duration::from_millis(60));
+        }
 
-        block(&followers(&cluster, 3), former, Action::Reject);
+        block(&followers, former, Action::Reject);
         cluster.run_idle_ms(SETTLE_MS);
 
         let client = workers::client([former].into_iter());
