@@ -117,7 +117,6 @@ install_release_packages() {
 install_system_tools() {
     step "build packages" install_build_packages
     step "test packages" install_test_packages
-    step "benchmark packages" install_bench_packages ""
     step "compilers" require_compilers
     step "nextest" install_nextest
     step "python tools" install_python_tools
