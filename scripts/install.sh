@@ -10,6 +10,9 @@ TOOLS=$PWD/target/tools
 PATH=$PATH:$TOOLS/bin:$TOOLS/cargo-nextest/bin:$TOOLS/cargo-deny/bin:$TOOLS/cargo-fuzz/bin
 PATH=$PATH:$TOOLS/kubernetes/bin:$TOOLS/coredns/bin:$TOOLS/compose/bin:$TOOLS/docker/usr/bin:$TOOLS/docker/usr/sbin
 
+# A directory that download_system_tools fills, and from which the installation takes what it finds.
+DOWNLOADS=${HIGHWATER_TEST_DOWNLOADS:-}
+
 # Installs the Debian packages that a build needs.
 install_build_packages() {
     local wanted=()
@@ -18,17 +21,20 @@ install_build_packages() {
     install_debian "${wanted[@]}"
 }
 
-# Installs the Debian packages that `highwater chaos` preloads into nodes.
-install_chaos_packages() {
-    local wanted=()
-    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || wanted+=(libfaketime)
-    install_debian "${wanted[@]}"
+has_libfaketime() {
+    compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null
 }
 
-# Installs the Debian packages that scripts/test-system and scripts/check need.
-install_test_packages() {
-    install_chaos_packages
+# Installs the Debian package that `highwater chaos` preloads into nodes.
+install_chaos_packages() {
+    has_libfaketime || install_debian libfaketime
+}
+
+# with_test_packages COMMAND: passes the command the missing Debian packages that scripts/test-system
+# and scripts/check need.
+with_test_packages() {
     local wanted=()
+    has_libfaketime || wanted+=(libfaketime)
     command -v strace >/dev/null || wanted+=(strace)
     command -v openssl >/dev/null || wanted+=(openssl)
     command -v curl >/dev/null || wanted+=(curl)
@@ -49,11 +55,7 @@ install_test_packages() {
     command -v strip >/dev/null || wanted+=(binutils)
     [[ -x /bin/kill ]] || wanted+=(procps)
     # They also log in to their hosts.
-    if [[ ! -x /usr/sbin/sshd ]]; then
-        wanted+=(openssh-server)
-        # Each host has its own sshd in a namespace. This file keeps Debian from starting one here.
-        ((EUID != 0)) || install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
-    fi
+    [[ -x /usr/sbin/sshd ]] || wanted+=(openssh-server)
     # The migration tests start these databases themselves.
     [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core)
     command -v mariadb >/dev/null || wanted+=(mariadb-client-core)
@@ -90,7 +92,16 @@ install_test_packages() {
     # scripts/check vets the benchmark's Go caller.
     [[ -d /usr/share/gocode/src/github.com/gomodule/redigo ]] || wanted+=(golang-github-gomodule-redigo-dev)
     command -v pypy3 >/dev/null || wanted+=(pypy3)
-    install_debian "${wanted[@]}"
+    "$1" "${wanted[@]}"
+}
+
+install_test_packages() {
+    if [[ ! -x /usr/sbin/sshd ]] && ((EUID == 0)); then
+        # Each host of a test has its own sshd in a namespace. This file keeps Debian from starting
+        # one here.
+        install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
+    fi
+    with_test_packages install_debian
 }
 
 # Installs the Debian packages that only the tests of scripts/test-release need.
@@ -122,6 +133,15 @@ install_system_tools() {
     step "python tools" install_python_tools
     step "node tools" install_node_tools
     step "cargo-deny" install_deny
+}
+
+# Downloads the packages of install_system_tools to $DOWNLOADS. It installs none, and writes nothing
+# to the checkout. A part gets its final name only when it is complete.
+download_system_tools() {
+    : "${DOWNLOADS:?set HIGHWATER_TEST_DOWNLOADS to an empty directory}"
+    step "test packages" with_test_packages download_debian
+    step "python tools" download_python_tools
+    step "node tools" download_node_tools
 }
 
 # Installs what the tests of scripts/test-release need in addition.
@@ -198,8 +218,29 @@ install_debian() {
     echo "This script now installs these Debian packages on this machine, as root: $*"
     echo "Debian starts any servers among them."
     export DEBIAN_FRONTEND=noninteractive
+    local options=()
+    if is_downloaded debian; then
+        options=(-o "Dir::Cache::Archives=$DOWNLOADS/debian")
+    fi
     apt-get update -q
-    apt-get install -y -q --no-install-recommends ca-certificates "$@"
+    apt-get install -y -q --no-install-recommends "${options[@]}" ca-certificates "$@"
+}
+
+# is_downloaded PART: succeeds if download_system_tools has completed that part.
+is_downloaded() {
+    [[ -n $DOWNLOADS && -d $DOWNLOADS/$1 ]]
+}
+
+# download_debian PACKAGE…
+download_debian() {
+    if (($# == 0)); then
+        return
+    fi
+    mkdir -p "$DOWNLOADS/debian.partial/partial"
+    apt-get update -q
+    apt-get install -y -q --no-install-recommends --download-only \
+        -o "Dir::Cache::Archives=$DOWNLOADS/debian.partial" ca-certificates "$@"
+    mv "$DOWNLOADS/debian.partial" "$DOWNLOADS/debian"
 }
 
 # install_cargo_tool NAME VERSION: installs cargo-NAME if it is missing. It prefers a prebuilt
@@ -293,14 +334,24 @@ install_newest_postgres() {
 # tests run the Python client in.
 PYTHON_TOOLS=$TOOLS/python
 PYTHON_REQUIREMENTS=tests/system/clients/packages/requirements.txt
+PIP_OPTIONS=(--quiet --disable-pip-version-check --only-binary :all: --requirement "$PYTHON_REQUIREMENTS")
 
 install_python_tools() {
-    if ! cmp --silent "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"; then
-        python3 -m venv --clear "$PYTHON_TOOLS"
-        "$PYTHON_TOOLS/bin/python" -m pip install --quiet --disable-pip-version-check --only-binary :all: \
-            --requirement "$PYTHON_REQUIREMENTS"
-        cp "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"
+    if cmp --silent "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"; then
+        return
     fi
+    local options=()
+    if is_downloaded python; then
+        options=(--no-index --find-links "$DOWNLOADS/python")
+    fi
+    python3 -m venv --clear "$PYTHON_TOOLS"
+    "$PYTHON_TOOLS/bin/python" -m pip install "${PIP_OPTIONS[@]}" "${options[@]}"
+    cp "$PYTHON_REQUIREMENTS" "$PYTHON_TOOLS/requirements.txt"
+}
+
+download_python_tools() {
+    python3 -m pip download "${PIP_OPTIONS[@]}" --dest "$DOWNLOADS/python.partial"
+    mv "$DOWNLOADS/python.partial" "$DOWNLOADS/python"
 }
 
 # python_tool NAME ARGUMENT…: runs a tool from the virtual environment, or skips it if that is not
@@ -318,11 +369,28 @@ NODE_TOOLS=$TOOLS/node
 NODE_PACKAGES=tests/system/protocols/clients/package.json
 
 install_node_tools() {
-    if ! cmp --silent "$NODE_PACKAGES" "$NODE_TOOLS/installed.json"; then
-        install -D -m 644 -t "$NODE_TOOLS" "$NODE_PACKAGES"
-        npm install --prefix "$NODE_TOOLS" --ignore-scripts --no-audit --no-fund --loglevel error
-        cp "$NODE_PACKAGES" "$NODE_TOOLS/installed.json"
+    if cmp --silent "$NODE_PACKAGES" "$NODE_TOOLS/installed.json"; then
+        return
     fi
+    if is_downloaded node; then
+        rm -rf "$NODE_TOOLS"
+        mkdir -p "$TOOLS"
+        mv "$DOWNLOADS/node" "$NODE_TOOLS"
+    else
+        unpack_node_tools "$NODE_TOOLS"
+    fi
+    cp "$NODE_PACKAGES" "$NODE_TOOLS/installed.json"
+}
+
+download_node_tools() {
+    unpack_node_tools "$DOWNLOADS/node.partial"
+    mv "$DOWNLOADS/node.partial" "$DOWNLOADS/node"
+}
+
+# unpack_node_tools DIRECTORY
+unpack_node_tools() {
+    install -D -m 644 -t "$1" "$NODE_PACKAGES"
+    npm install --prefix "$1" --ignore-scripts --no-audit --no-fund --loglevel error
 }
 
 # node_tool NAME ARGUMENT…: runs a tool from the Node.js packages, or skips it if they are not
