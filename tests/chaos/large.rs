@@ -88,7 +88,7 @@ pub(crate) fn print_memory(fixture: &TestCluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "slow: run scripts/test-release"]
 async fn large_table_is_snapshotted_under_load_and_survives_restart() {
     let interval = setting("LARGE_INTERVAL").unwrap_or(INTERVAL).to_string();
     let settings = ["--auto-create", "--snapshot-entries", &interval];
