@@ -252,8 +252,10 @@ fn draw(rng: &mut StdRng, nodes: &[u64], count: usize, leader: Option<u64>) -> V
     if rng.random_bool(0.5) {
         order.sort_by_key(|node| Some(*node) != leader);
     }
+    let has_only_firewalls = rng.random_bool(0.3);
     let choices: &[&[Failing]] = match count {
-        _ if rng.random_bool(0.3) => &[&[Firewall, Firewall]],
+        1 if has_only_firewalls => &[&[Firewall]],
+        _ if has_only_firewalls => &[&[Firewall, Firewall]],
         1 => &[&[Disk], &[Both], &[Both], &[Both], &[DiskAndFirewall]],
         _ => &[
             &[Disk, Links],
