@@ -40,7 +40,7 @@ const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 20] = [
     (Bug::LinkNotReopened, Some(1), "is not serving requests"),
     (Bug::WindowOpenAfterAdvance, Some(3), OUT_OF_ORDER),
     (Bug::WindowsKept, None, OUT_OF_ORDER),
-    (Bug::StaleAcknowledgement, Some(1), STALE_READ),
+    (Bug::StaleAcknowledgement, Some(3), STALE_READ),
     (Bug::HistoryNotCompared, Some(3), "I7: a rollback made"),
     (Bug::CopyAccepted, Some(1), "I12: a copy"),
     (Bug::StalledLeaderKept, None, NO_GRANT),
