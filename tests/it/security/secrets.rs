@@ -47,9 +47,10 @@ impl Secrets {
 }
 
 fn encodings(secret: &str) -> Vec<String> {
-    // PEM boundary lines are not secret.
+    // PEM boundary lines are not secret. Nor is the third line of a P-256 key, which holds only a
+    // part of the public key, and can therefore occur in the certificate.
     let lines = secret.lines().filter(|line| !line.starts_with("-----"));
-    let both = lines.flat_map(|line| {
+    let both = lines.take(2).flat_map(|line| {
         let numbers = format!("{:?}", line.as_bytes());
         [line.to_owned(), numbers[1..numbers.len() - 1].to_owned()]
     });
