@@ -194,7 +194,7 @@ fn omission_symptoms() -> Vec<(Omission, Vec<&'static str>)> {
 // A single-node cluster must keep what it acknowledged, and a crash must not leave a store that
 // fails to open (spacejam/sled#1533, spacejam/sled#1527).
 #[tokio::test(flavor = "multi_thread")]
-async fn acknowledged_state_survives_power_cuts_and_every_fsync_is_needed() {
+async fn acknowledged_state_survives_power_cuts() {
     let recorded = RecordedNode::record(&lives()).await;
     let mut random = seeded();
 
@@ -202,6 +202,13 @@ async fn acknowledged_state_survives_power_cuts_and_every_fsync_is_needed() {
         .cut(power_cuts(), Omission::Nothing, &mut random)
         .await;
     assert_no_fault(&tally);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: run scripts/test-release"]
+async fn every_fsync_is_needed_to_survive_power_cuts() {
+    let recorded = RecordedNode::record(&lives()).await;
+    let mut random = seeded();
 
     for (omission, expected) in omission_symptoms() {
         let mut tally = Tally::default();

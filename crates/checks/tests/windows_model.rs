@@ -776,6 +776,7 @@ fn check(broken: DisabledRule, second: Second, advance: Advance) -> impl Checker
 }
 
 #[test]
+#[ignore = "runs no code of the server: run scripts/test-release"]
 fn values_are_unique_and_ordered_in_every_state() {
     for (second, advance) in [
         (Second::Lease, Advance::Ends),

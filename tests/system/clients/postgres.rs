@@ -38,7 +38,6 @@ postgres_tests! {
     reserve_covers_an_outage: "test_postgres_outages.OneNode",
     dump_of_converted_tables_gives_their_stored_ids: "test_converted_dump",
 
-    commands_connect_as_psql_does: "test_postgres_connections",
     convert_handles_common_schemas: "test_postgres_convert.Schemas",
     convert_refuses_before_the_first_switch: "test_postgres_convert.Refusals",
     convert_handles_roles_tokens_and_publications: "test_postgres_convert.Setups",
@@ -46,6 +45,9 @@ postgres_tests! {
     check_finds_each_problem: "test_postgres_convert.Check",
     guard_and_stand_in_work_as_documented: "test_postgres_guard",
     recipes_of_the_shard_pages_work: "test_shard_guide.Recipes",
+    #[ignore = "extends the unit tests of connections: run scripts/test-release"]
+    commands_connect_as_psql_does: "test_postgres_connections",
+    #[ignore = "tests an application: run scripts/test-release"]
     example_merges_two_shards_after_a_leader_kill: "test_shards.Example",
 
     #[ignore = "tests load: run scripts/test-release"]

@@ -151,11 +151,13 @@ async fn client_works_under_gevent_with_tls() {
 }
 
 #[tokio::test]
+#[ignore = "extends the gevent tests: run scripts/test-release"]
 async fn client_works_under_eventlet_without_tls() {
     assert_passes("test_runtimes.Eventlet.test_without_tls").await;
 }
 
 #[tokio::test]
+#[ignore = "extends the gevent tests: run scripts/test-release"]
 async fn client_works_under_eventlet_with_tls() {
     assert_passes("test_runtimes.Eventlet.test_with_tls").await;
 }

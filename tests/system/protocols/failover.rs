@@ -151,6 +151,7 @@ async fn clients_leave_a_killed_node() {
 }
 
 #[tokio::test]
+#[ignore = "tests availability: run scripts/test-release"]
 async fn clients_leave_a_frozen_node() {
     assert_clients_survive(async |cluster, node| {
         cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
@@ -159,6 +160,7 @@ async fn clients_leave_a_frozen_node() {
 }
 
 #[tokio::test]
+#[ignore = "tests availability: run scripts/test-release"]
 async fn clients_leave_a_partitioned_node() {
     assert_clients_survive(async |cluster, node| {
         let mut others = cluster.ids();
