@@ -29,14 +29,16 @@ fn assert_conforms(client: &str, part: &str) {
 
 /// Defines two tests per client, so that each stays well within the time limit of a test.
 macro_rules! clients {
-    ($($client:ident),*) => {$(
+    ($($(#[$attribute:meta])? $client:ident,)*) => {$(
         mod $client {
             #[test]
+            $(#[$attribute])?
             fn passes_odd_scenarios() {
                 super::assert_conforms(stringify!($client), "1/2");
             }
 
             #[test]
+            $(#[$attribute])?
             fn passes_even_scenarios() {
                 super::assert_conforms(stringify!($client), "2/2");
             }
@@ -44,4 +46,13 @@ macro_rules! clients {
     )*};
 }
 
-clients!(rust, agent, python_blocking, python_asyncio, node, go, java);
+clients! {
+    rust,
+    python_blocking,
+    python_asyncio,
+    node,
+    go,
+    java,
+    #[ignore = "repeats the Rust client's scenarios: run scripts/test-release"]
+    agent,
+}
