@@ -10,6 +10,8 @@ mod docs;
 #[cfg(test)]
 mod observability;
 #[cfg(test)]
+mod postgres;
+#[cfg(test)]
 mod protocols;
 #[cfg(test)]
 mod replication;

@@ -181,7 +181,7 @@ async fn malformed_pin_stops_writes_and_makes_reads_warn() {
 #[test]
 fn every_command_that_takes_a_url_is_listed_as_a_read_or_a_write() {
     // `agent` and `top` do not exit, so they are tested separately. So are the commands that need
-    // PostgreSQL, in test_postgres_convert.py.
+    // PostgreSQL, in tests/system/postgres/test_convert.py.
     let listed = [
         &WRITES[..],
         &READS.map(|(command, _)| command),

@@ -2,5 +2,4 @@
 
 mod conformance;
 mod packages;
-mod postgres;
 pub(crate) mod python;

@@ -103,12 +103,14 @@ async fn python_threads_survive_leader_kills_without_duplicates_or_gaps() {
 
 /// Runs the named Python integration tests, which start their own nodes.
 pub(crate) async fn assert_passes(tests: &str) {
-    assert_passes_with(tests, &[]).await;
+    assert_unittest_passes(Path::new(TESTS), tests, &[]).await;
 }
 
-/// Runs the named Python integration tests with additional environment variables.
-pub(super) async fn assert_passes_with(tests: &str, variables: &[(&str, &str)]) {
-    let mut command = python(Path::new(TESTS), "", &["-m", "unittest", "-v", tests]);
+/// Runs the named tests of a folder with additional environment variables. The tests can import the
+/// helpers in `TESTS`.
+pub(crate) async fn assert_unittest_passes(folder: &Path, tests: &str, variables: &[(&str, &str)]) {
+    let mut command = python(folder, "", &["-m", "unittest", "-v", tests]);
+    command.env("PYTHONPATH", format!("{CLIENT}:{TESTS}"));
     command.envs(variables.iter().copied());
     command.env("HIGHWATER_TEST_PROGRAM", settings::program().path);
 

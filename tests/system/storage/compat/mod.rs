@@ -13,7 +13,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use self::fixture::{Fixture, assert_fields, list, text};
-use crate::clients::python::assert_passes;
+use crate::postgres::assert_passes;
 use crate::support::cli::{highwater, highwater_with_stdin};
 use crate::support::cluster::send;
 use crate::support::namespaces::enter_private_network;

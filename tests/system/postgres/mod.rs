@@ -1,8 +1,21 @@
 //! Runs the tests of the column default for PostgreSQL, of its commands and of its guide.
 
-use super::python::{assert_passes, assert_passes_with};
+use std::path::Path;
 
+use crate::clients::python::assert_unittest_passes;
+
+const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/postgres");
 const NEWEST_POSTGRES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/postgres/bin");
+
+/// Runs the named Python tests of this folder on the system's PostgreSQL.
+pub(crate) async fn assert_passes(tests: &str) {
+    assert_unittest_passes(Path::new(TESTS), tests, &[]).await;
+}
+
+async fn assert_passes_on_newest(tests: &str) {
+    let programs = ("HIGHWATER_TEST_POSTGRES", NEWEST_POSTGRES);
+    assert_unittest_passes(Path::new(TESTS), tests, &[programs]).await;
+}
 
 /// Defines two tests for each `unittest` name: one for the system's PostgreSQL, which gets the
 /// attribute, and a release test for the newest.
@@ -17,13 +30,11 @@ macro_rules! postgres_tests {
         )*
 
         mod newest {
-            use super::{NEWEST_POSTGRES, assert_passes_with};
             $(
                 #[tokio::test]
                 #[ignore = "tests another PostgreSQL: run scripts/test-release"]
                 async fn $name() {
-                    let programs = ("HIGHWATER_TEST_POSTGRES", NEWEST_POSTGRES);
-                    assert_passes_with($tests, &[programs]).await;
+                    super::assert_passes_on_newest($tests).await;
                 }
             )*
         }
@@ -31,31 +42,31 @@ macro_rules! postgres_tests {
 }
 
 postgres_tests! {
-    column_default_works_as_documented: "test_postgres_default",
+    column_default_works_as_documented: "test_default",
     shards_repeat_no_id_through_faults: "test_shards.Faults",
-    buffers_work_as_documented: "test_postgres_buffer",
-    copies_do_not_use_the_buffer_of_their_source: "test_postgres_copies.Copies",
-    reserve_covers_an_outage: "test_postgres_outages.OneNode",
+    buffers_work_as_documented: "test_buffer",
+    copies_do_not_use_the_buffer_of_their_source: "test_copies.Copies",
+    reserve_covers_an_outage: "test_outages.OneNode",
     dump_of_converted_tables_gives_their_stored_ids: "test_converted_dump",
 
-    convert_handles_common_schemas: "test_postgres_convert.Schemas",
-    convert_refuses_before_the_first_switch: "test_postgres_convert.Refusals",
-    convert_handles_roles_tokens_and_publications: "test_postgres_convert.Setups",
-    convert_finishes_after_a_kill_at_each_step: "test_postgres_interruptions",
-    check_finds_each_problem: "test_postgres_convert.Check",
-    guard_and_stand_in_work_as_documented: "test_postgres_guard",
+    convert_handles_common_schemas: "test_convert.Schemas",
+    convert_refuses_before_the_first_switch: "test_convert.Refusals",
+    convert_handles_roles_tokens_and_publications: "test_convert.Setups",
+    convert_finishes_after_a_kill_at_each_step: "test_interruptions",
+    check_finds_each_problem: "test_convert.Check",
+    guard_and_stand_in_work_as_documented: "test_guard",
     recipes_of_the_shard_pages_work: "test_shard_guide.Recipes",
     #[ignore = "extends the unit tests of connections: run scripts/test-release"]
-    commands_connect_as_psql_does: "test_postgres_connections",
+    commands_connect_as_psql_does: "test_connections",
     #[ignore = "tests an application: run scripts/test-release"]
     example_merges_two_shards_after_a_leader_kill: "test_shards.Example",
 
     #[ignore = "tests load: run scripts/test-release"]
-    buffers_repeat_no_id_through_copies_under_load: "test_postgres_copies.UnderLoad",
+    buffers_repeat_no_id_through_copies_under_load: "test_copies.UnderLoad",
     #[ignore = "tests availability: run scripts/test-release"]
-    buffers_survive_failed_nodes: "test_postgres_outages.ThreeNodes",
+    buffers_survive_failed_nodes: "test_outages.ThreeNodes",
     #[ignore = "tests availability: run scripts/test-release"]
-    lost_first_node_fails_no_insert: "test_postgres_convert.LostNode",
+    lost_first_node_fails_no_insert: "test_convert.LostNode",
     #[ignore = "tests an application: run scripts/test-release"]
     django_project_follows_the_guide: "test_shard_guide.Django",
     #[ignore = "tests an application: run scripts/test-release"]
