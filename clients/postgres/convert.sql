@@ -1,6 +1,6 @@
 -- Defines the routines that `highwater postgres` calls on a shard. They are not a public interface.
 --
--- The command runs this script after highwater.sql and the rules of switch.sql, in one transaction with
+-- The command runs this script after highwater.sql and switch_rules.sql, in one transaction with
 -- the search_path pg_catalog. It creates no table, so a publication FOR ALL TABLES publishes nothing new.
 -- src/postgres/convert.rs has the order of the steps, and the invariant that this order keeps.
 

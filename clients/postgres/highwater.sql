@@ -81,6 +81,10 @@ $$, (SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'dblink
 CREATE OR REPLACE FUNCTION highwater.quoted(sequence_name text) RETURNS text
 RETURN '"' || replace(sequence_name, '"', '""') || '"';
 
+-- A node responds within 5 seconds, even during an election.
+CREATE OR REPLACE FUNCTION highwater.election_ms() RETURNS bigint IMMUTABLE RETURN 5500;
+CREATE OR REPLACE FUNCTION highwater.response_timeout_ms() RETURNS bigint IMMUTABLE RETURN 6000;
+
 -- Sends a query over an open link, and waits until its response has arrived.
 CREATE OR REPLACE FUNCTION highwater.await_response(link text, query text, timeout_ms bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -116,9 +120,8 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     granted highwater.id_range;
 BEGIN
-    -- A node responds within 5 seconds, even during an election.
-    PERFORM highwater.await_response(link,
-        format('SELECT nextval(%L) FROM generate_series(1, %s)', highwater.quoted(sequence_name), size), 6000);
+    PERFORM highwater.await_response(link, format('SELECT nextval(%L) FROM generate_series(1, %s)',
+        highwater.quoted(sequence_name), size), highwater.response_timeout_ms());
     granted := highwater.read_ids(link);
     IF granted.size <> size THEN
         RAISE connection_failure USING MESSAGE = format('the response has %s of %s ids', granted.size, size);
@@ -130,6 +133,10 @@ END $$;
 -- Returns whether fewer ids may fit below max_lease, below max_value or within the token's quota.
 CREATE OR REPLACE FUNCTION highwater.is_too_large(code text) RETURNS boolean
 RETURN code IN ('22023', '2200H', '53400');
+
+-- Returns whether every node would report this error for the sequence, while other sequences work.
+CREATE OR REPLACE FUNCTION highwater.concerns_one_sequence(code text) RETURNS boolean
+RETURN left(code, 2) IN ('22', '42', '55') OR code = '53400';
 
 -- Fails unless the current role may lease.
 CREATE OR REPLACE FUNCTION highwater.require_usage() RETURNS void
@@ -660,7 +667,10 @@ END $$;
 -- such as a cancelled statement, does not become an outage merely because no attempt follows it.
 CREATE OR REPLACE FUNCTION highwater.is_outage() RETURNS boolean
 RETURN highwater.is_failing()
-    AND pg_sequence_last_value('highwater.failed_ms') - pg_sequence_last_value('highwater.failing_since_ms') > 5500;
+    AND pg_sequence_last_value('highwater.failed_ms') - pg_sequence_last_value('highwater.failing_since_ms') > highwater.election_ms();
+
+-- Adds 25% to a number of ids, so that a small rise in demand needs no further lease.
+CREATE OR REPLACE FUNCTION highwater.with_headroom(ids bigint) RETURNS bigint IMMUTABLE RETURN ids * 5 / 4;
 
 -- Refills a buffer from one node. Returns false if another caller is already waiting for that node.
 CREATE OR REPLACE FUNCTION highwater.try_node(
@@ -689,8 +699,8 @@ BEGIN
         ignored := highwater.close_link(link);
         ignored := highwater.open_link(link, addresses[node % cardinality(addresses) + 1]);
         -- The new range replaces the spare one, so it must be clearly larger.
-        granted := highwater.request_refill(
-            link, sequence_name, b.spare_ids * 5 / 4 + 1, target * 5 / 4, is_optional, deadline_ms);
+        granted := highwater.request_refill(link, sequence_name,
+            highwater.with_headroom(b.spare_ids) + 1, highwater.with_headroom(target), is_optional, deadline_ms);
         ignored := highwater.close_link(link);
         PERFORM setval('highwater.node', node), setval('highwater.failed_ms', 0), setval('highwater.gave_up_ms', 0);
         IF granted.size > 0 THEN
@@ -728,7 +738,7 @@ DECLARE
     -- An optional refill must leave its statement the time to finish.
     optional_timeout_ms CONSTANT bigint := least(3000, highwater.statement_left_ms() / 2);
     optional_retry_ms CONSTANT bigint := optional_timeout_ms / 3;
-    timeout_ms CONSTANT bigint := 6000;
+    timeout_ms CONSTANT bigint := highwater.response_timeout_ms();
     failures integer := 0;
     node bigint;
     spent_ms bigint;
@@ -751,8 +761,7 @@ BEGIN
         EXCEPTION WHEN OTHERS THEN
             GET STACKED DIAGNOSTICS cause = PG_EXCEPTION_DETAIL;
             cause := concat_ws(': ', SQLERRM, nullif(cause, ''));
-            -- Every node would reject this sequence, and other sequences are not affected.
-            IF left(SQLSTATE, 2) IN ('22', '42', '55') OR SQLSTATE = '53400' THEN
+            IF highwater.concerns_one_sequence(SQLSTATE) THEN
                 PERFORM highwater.fail(sequence_name, SQLSTATE, cause);
             END IF;
 
@@ -875,6 +884,7 @@ END $$;
 -- Release 0.6.0 defined next_id in PL/pgSQL, and a running statement fails if a function changes its
 -- language. Such a database therefore keeps that language until its owner calls the procedure above.
 -- The function contains the body of take_from_connection, because another call would slow every id.
+-- Only its source identifies it, because the released scripts replace next_id without leaving a record.
 IF EXISTS (SELECT FROM pg_proc WHERE oid = to_regprocedure('highwater.next_id(text)') AND prosrc ~ 'kept_calls') THEN
     EXECUTE format('CREATE OR REPLACE FUNCTION highwater.next_id(sequence_name text) RETURNS bigint '
         'LANGUAGE plpgsql VOLATILE STRICT AS %L', format($$

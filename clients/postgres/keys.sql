@@ -3,7 +3,7 @@
 --
 -- `highwater postgres` runs this query before it has installed anything, and the guard runs it as the
 -- function highwater.keys, so both apply the same rules. It needs the search_path pg_catalog, and locks
--- no table.
+-- no table. src/postgres/sql.rs fills in the pattern in braces.
 
 WITH columns AS MATERIALIZED (
     SELECT c.oid, c.relname, c.relkind, c.relowner, attname, attidentity, attinhcount,
@@ -29,7 +29,7 @@ WITH columns AS MATERIALIZED (
     WHERE relkind IN ('r', 'p', 'f') AND ($1::oid[] IS NULL OR c.oid = ANY ($1::oid[]))
 ), keys AS MATERIALIZED (
     SELECT *,
-        substring(expression FROM $re$^\(*highwater\.next_id\((?:sequence_name => )?\(*'([^']*)'::[a-z:) ]*$$re$) AS shared_sequence,
+        substring(expression FROM $re$^\(*{next_id_call}::[a-z:) ]*$$re$) AS shared_sequence,
         CASE WHEN attidentity <> '' THEN owned_sequence
             WHEN expression ~ $re$^nextval\('([^']|'')*'::regclass\)$$re$ THEN used_sequence END AS source
     FROM columns

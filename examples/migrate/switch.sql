@@ -1,6 +1,6 @@
 -- Defines the routines that give serial and identity columns the default highwater.next_id. This script itself changes no table.
 --
--- `highwater postgres convert` uses the rules in the first part. The second part applies them to the sequences in
+-- The first part is a copy of clients/postgres/switch_rules.sql. The second part applies those rules to the sequences in
 -- highwater.plan. See "Convert with scripts" in docs/reference/shards.md.
 \set ON_ERROR_STOP on
 

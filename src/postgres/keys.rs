@@ -120,7 +120,7 @@ impl Survey {
     }
 
     pub(crate) async fn read(shard: Shard) -> Result<Self, Error> {
-        let keys = shard.read(&sql::KEYS.replace("$1::", "NULL::")).await?;
+        let keys = shard.read(&sql::keys()).await?;
         let buffers = buffer::read(&shard).await?;
         Ok(Self {
             shard,

@@ -2,29 +2,38 @@
 
 use std::fmt::Display;
 
-pub(super) const KEYS: &str = include_str!("../../clients/postgres/keys.sql");
 pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequence_uses.sql");
 pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");
+const KEYS: &str = include_str!("../../clients/postgres/keys.sql");
 const FUNCTION: &str = include_str!("../../clients/postgres/highwater.sql");
+const SWITCH_RULES: &str = include_str!("../../clients/postgres/switch_rules.sql");
 const CONVERT: &str = include_str!("../../clients/postgres/convert.sql");
 const GUARD: &str = include_str!("../../clients/postgres/guard.sql");
-/// Users copy this script alone, so it is the home of the rules that it shares with the command.
-const SWITCH: &str = include_str!("../../examples/migrate/switch.sql");
-const END_OF_SWITCH_RULES: &str = "-- The steps for a plan";
+
+/// A regular expression for a call of `next_id` in a default, up to the name that it captures.
+const NEXT_ID_CALL: &str = r"highwater\.next_id\((?:sequence_name => )?\(*'([^']*)'";
+
+/// Fills in the placeholder of a script. A shared SQL function would not exist before the install.
+fn expand(script: &str) -> String {
+    script.replace("{next_id_call}", NEXT_ID_CALL)
+}
+
+/// Returns the query for the keys of all tables.
+pub(super) fn keys() -> String {
+    expand(KEYS).replace("$1::", "NULL::")
+}
 
 /// Returns the statements that create or upgrade all routines.
 pub(super) fn install() -> String {
-    let rules = SWITCH.lines().take_while(|it| *it != END_OF_SWITCH_RULES);
-    let rules: Vec<_> = rules.filter(|line| !line.starts_with('\\')).collect();
-    let rules = rules.join("\n");
-    let keys = literal(KEYS);
+    let keys = literal(expand(KEYS));
+    let guard = expand(GUARD);
     format!(
         "SELECT pg_advisory_xact_lock(hashtextextended('highwater install', 0));
          SET LOCAL highwater.converting = on;
-         {FUNCTION}\n{rules}\n{CONVERT}
+         {FUNCTION}\n{SWITCH_RULES}\n{CONVERT}
          CREATE OR REPLACE FUNCTION highwater.keys(oid[]) RETURNS SETOF jsonb
          LANGUAGE sql STABLE SET search_path FROM CURRENT SET jit = off AS {keys};
-         {GUARD}
+         {guard}
          GRANT EXECUTE ON ALL ROUTINES IN SCHEMA highwater TO PUBLIC;"
     )
 }
@@ -43,4 +52,17 @@ pub(super) fn identifier(name: &str) -> String {
 pub(super) fn array(values: impl IntoIterator<Item = impl Display>) -> String {
     let values: Vec<_> = values.into_iter().map(literal).collect();
     format!("ARRAY[{}]::text[]", values.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn script_for_users_has_the_same_switch_rules_as_the_command() {
+        let script = include_str!("../../examples/migrate/switch.sql");
+        let (_comment, rules) = SWITCH_RULES.split_once("\n\n").unwrap();
+
+        assert!(script.contains(rules));
+    }
 }
