@@ -182,7 +182,8 @@ BEGIN
             WHERE pronamespace = 'highwater'::regnamespace AND NOT has_function_privilege(role, oid, 'EXECUTE')
             UNION
             SELECT 'USAGE ON SEQUENCE ' || counter
-            FROM jsonb_object_keys(highwater.settings()) AS name, highwater.register(name, 'counter') AS counter
+            FROM jsonb_object_keys(highwater.settings()) AS name, unnest('{ticket, counter}'::text[]) AS register,
+                highwater.register(name, register) AS counter
             WHERE NOT has_sequence_privilege(role, counter, 'USAGE')
         ) AS missing (privilege);
         IF hint IS NOT NULL THEN
@@ -265,7 +266,6 @@ END $$;
 CREATE OR REPLACE FUNCTION highwater.set_buffer(sequence_name text, increment bigint, settings jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    owner CONSTANT regrole := (SELECT proowner FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc);
     counter CONSTANT text := highwater.register_name(sequence_name, 'counter');
     register text;
 BEGIN
@@ -273,12 +273,9 @@ BEGIN
     -- makes this transaction see the other's function.
     COMMENT ON SEQUENCE highwater.discards IS NULL;
     IF to_regclass(counter) IS NULL THEN
-        FOREACH register IN ARRAY '{counter, last, spare_first, spare_last, origin, stamp}'::text[] LOOP
-            EXECUTE format('CREATE SEQUENCE %1$s MINVALUE -9223372036854775807 START 0;
-                ALTER SEQUENCE %1$s OWNER TO %2$s; GRANT SELECT ON SEQUENCE %1$s TO PUBLIC',
-                highwater.register_name(sequence_name, register), owner);
+        FOREACH register IN ARRAY '{counter, ticket, last, spare_first, spare_last, origin, stamp}'::text[] LOOP
+            CALL highwater.create_register(sequence_name, register);
         END LOOP;
-        EXECUTE format('GRANT USAGE ON SEQUENCE %s TO PUBLIC', counter);
         -- This makes prepared statements look for the registers again.
         ALTER FUNCTION highwater.next_id(text) VOLATILE;
     END IF;
@@ -291,12 +288,25 @@ BEGIN
     END IF;
 END $$;
 
+-- Sets the smallest reserves of these sequences. A null value restores the default.
+CREATE OR REPLACE FUNCTION highwater.set_floors(changes jsonb) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    floors CONSTANT jsonb := jsonb_strip_nulls(highwater.floors() || changes);
+BEGIN
+    IF floors <> highwater.floors() THEN
+        EXECUTE format('CREATE OR REPLACE FUNCTION highwater.floors() RETURNS jsonb RETURN %L::jsonb', floors);
+    END IF;
+END $$;
+
 -- Restores the privileges on the registers, which a dump with --no-acl omits.
 DO $$
 DECLARE
     counter regclass;
 BEGIN
-    FOR counter IN SELECT highwater.register(name, 'counter') FROM jsonb_object_keys(highwater.settings()) AS name LOOP
+    FOR counter IN SELECT highwater.register(name, register)
+        FROM jsonb_object_keys(highwater.settings()) AS name, unnest('{ticket, counter}'::text[]) AS register
+    LOOP
         CONTINUE WHEN has_sequence_privilege('public', counter, 'USAGE');
         EXECUTE format('GRANT USAGE ON SEQUENCE %s TO PUBLIC', counter);
     END LOOP;

@@ -28,8 +28,7 @@ CREATE OR REPLACE FUNCTION highwater.continues_locally(relation oid, number smal
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     -- A discard leaves these registers in place.
-    leased_id CONSTANT bigint := greatest(highwater.load(sequence_name, 'spare_first'),
-        least(highwater.load(sequence_name, 'counter'), highwater.load(sequence_name, 'last')));
+    leased_id CONSTANT bigint := greatest(highwater.load(sequence_name, 'spare_first'), highwater.load(sequence_name, 'counter'));
 BEGIN
     RETURN leased_id > 0 AND EXISTS (
         SELECT FROM pg_attrdef d

@@ -19,6 +19,7 @@
 DO $script$
 DECLARE
     callers_path CONSTANT text := pg_catalog.current_setting('search_path');
+    buffer_name pg_catalog.text;
 BEGIN
 SET LOCAL search_path = pg_catalog, pg_temp;
 
@@ -325,32 +326,40 @@ END $$;
 ----------------------------------------------------------------------------------------------------
 -- 3. Buffers
 --
--- A buffer has a current range and a spare one. It keeps them in 6 registers, which are sequences,
+-- A buffer has a current range and a spare one. It keeps them in 7 registers, which are sequences,
 -- because no rollback affects those and every connection sees a change immediately:
 --
---   counter                   The latest id. nextval advances it, also beyond the current range.
---   last                      The last id of the current range, or -1.
---   spare_first, spare_last   The spare range. There is none if spare_last is -1.
---   origin                    The value that the counter had when the measurement of demand began,
---                             as if the ranges since then had no gaps between them.
---   stamp                     The time of the next review, followed by 21 zero bits, XOR the fingerprint
---                             of this database.
+--   last          The last id of the current range, negated.
+--   ticket        The seal of that id, minus the number of ids left in the range. nextval takes one.
+--   spare_first   The first id of the spare range.
+--   spare_last    The seal of that id, minus the size of the spare range.
+--   stamp         The time of the next review and the low-water level, XOR the fingerprint.
+--   origin        The latest id at the start of the measurement of demand, as if the ranges since
+--                 then had no gaps between them.
+--   counter       The latest id, for lastval(). It follows `ticket`, and never supplies an id.
 --
--- Invariant: if the stamp is valid for this database, then the ids above `counter` up to `last`,
--- and those of the spare range, were granted to this database and no caller has received them.
+-- A seal is a hash of one id and of the fingerprint, which differs in every copy of the buffer. A range
+-- exists only if its second register is less than 2^32 below the seal of its first. Any other value
+-- passes that test with a probability of 2^-31.
 --
--- A caller takes an id without a lock. It reads `stamp`, then reads `last`, then calls nextval, and
--- keeps the result only if it is at most that `last`. Every other change holds the buffer's lock.
+-- Invariant: the ids of a range that exists were granted to this database, and no caller has received them.
 --
--- * Concurrent callers. Ranges ascend, and a new range sets `counter` before `last`. A caller that has
---   read the new `last` therefore gets its value from the new `counter`. A caller that has read the
---   old one rejects every id of the new range, which leaves a gap.
--- * Cancellation. A range is removed from its old place before it is written to the new one, and the
---   register that makes it valid is written last. A change that stops halfway only loses ids.
--- * Copies. A copy has another fingerprint, so its first caller empties both ranges, and only then
---   writes the stamp.
--- * Scripts that adjust every sequence. ALTER SEQUENCE changes the fingerprint, and adding a margin
---   changes the stamp's zero bits. The buffer then looks like a copy.
+-- A caller takes an id without a lock. Every other change holds the buffer's lock.
+--
+-- * Concurrent callers. nextval returns each ticket once. A caller reads `last`, then takes a ticket, and
+--   then advances `counter`. A new range clears `ticket`, writes `counter` and `last`, and then `ticket`.
+--   Ranges ascend, so a caller with the ticket of a later range finds `counter` above its `last`. It
+--   drops that ticket, even if the two seals happen to be equal.
+-- * Cancellation. A range is removed from its old place before it is written to the new one, and its
+--   seal is written last. A change that stops halfway only loses ids.
+-- * Copies and restores. A value from another database fails the test, whichever other registers have
+--   changed. Only this database's own earlier values pass it, as they would rewind a serial.
+-- * Scripts that adjust every sequence. ALTER SEQUENCE on `ticket` changes the fingerprint. A margin
+--   breaks the seal of an id, and removes ids from a count.
+-- * Upgrades. A running function of release 0.7.0 takes the ids from `counter` up to `last`, so `last`
+--   is negative. It can also take the first id of the spare range, which it then removes.
+--
+-- The hashes are negative too, so that no register looks like an almost exhausted sequence.
 
 -- Returns the name of a register. A sequence's name can be longer than an identifier.
 CREATE OR REPLACE FUNCTION highwater.register_name(sequence_name text, register text) RETURNS text
@@ -366,32 +375,74 @@ RETURN coalesce(pg_sequence_last_value(highwater.register(sequence_name, registe
 CREATE OR REPLACE FUNCTION highwater.store(sequence_name text, register text, value bigint) RETURNS bigint
 RETURN setval(highwater.register(sequence_name, register), value);
 
--- Returns 63 bits that differ in every copy of a buffer:
+-- Returns a negative number that differs in every copy of a buffer:
 --
--- * The counter's path has the numbers of its database and its file. It differs after TEMPLATE, and
+-- * The ticket's path has the numbers of its database and its file. It differs after TEMPLATE, and
 --   after the restore of a dump into the same server, even under the same name.
 -- * The server's start differs in a replica, in a clone of the files, and after pg_upgrade.
 -- * The statistics are reset after a crash of one process, which loses the end of the WAL but does not
---   change the server's start.
-CREATE OR REPLACE FUNCTION highwater.fingerprint(counter regclass) RETURNS bigint
-RETURN 9223372036854775807 & hashtextextended(pg_relation_filepath(counter) COLLATE "C",
-    hashfloat8extended(date_part('epoch', pg_postmaster_start_time()),
-        hashfloat8extended(date_part('epoch', pg_stat_get_bgwriter_stat_reset_time()), 0)));
+--   change the server's start. PostgreSQL does not promise that, so src/postgres/shard.rs has the newest
+--   release that the tests have crashed.
+CREATE OR REPLACE FUNCTION highwater.fingerprint_of(ticket regclass) RETURNS bigint
+RETURN -9223372036854775808 | hashtextextended(pg_relation_filepath(ticket) COLLATE "C",
+    interval_hash_extended(pg_postmaster_start_time() - '2000-01-01Z',
+        interval_hash_extended(pg_stat_get_bgwriter_stat_reset_time() - '2000-01-01Z', 0)));
+
+-- The largest number of ids in a range.
+CREATE OR REPLACE FUNCTION highwater.range_ids_max() RETURNS bigint IMMUTABLE RETURN (1::bigint << 32) - 1;
+
+-- Returns the seal of an id. Its sign bit and the bits of range_ids_max are set, so its XOR with a valid
+-- register is the number of ids.
+CREATE OR REPLACE FUNCTION highwater.seal(fingerprint bigint, id bigint, increment bigint) RETURNS bigint IMMUTABLE
+RETURN -9223372032559808513 | hashint8extended(id, hashint8extended(increment, fingerprint)); -- 0x80000000FFFFFFFF
+
+-- A stamp has the Unix time of the next review in milliseconds, followed by 21 bits for the low-water
+-- level. An insert that leaves fewer ids than that in the current range starts a refill.
+CREATE OR REPLACE FUNCTION highwater.low_water_bits() RETURNS integer IMMUTABLE RETURN 21;
+CREATE OR REPLACE FUNCTION highwater.low_water_max() RETURNS bigint IMMUTABLE RETURN (1 << highwater.low_water_bits()) - 1;
+
+-- Returns the stamp without the fingerprint. In a copy, this is a random number.
+CREATE OR REPLACE FUNCTION highwater.read_stamp(sequence_name text) RETURNS bigint
+RETURN highwater.load(sequence_name, 'stamp') # highwater.fingerprint_of(highwater.register(sequence_name, 'ticket'));
+
+CREATE OR REPLACE FUNCTION highwater.write_stamp(sequence_name text, review_ms bigint, low_water bigint) RETURNS bigint
+RETURN highwater.store(sequence_name, 'stamp', ((review_ms << highwater.low_water_bits()) | least(low_water, highwater.low_water_max()))
+    # highwater.fingerprint_of(highwater.register(sequence_name, 'ticket')));
 
 CREATE OR REPLACE FUNCTION highwater.set_review(sequence_name text, review_ms bigint) RETURNS bigint
-RETURN highwater.store(sequence_name, 'stamp', (review_ms << 21) # highwater.fingerprint(highwater.register(sequence_name, 'counter')));
+RETURN highwater.write_stamp(sequence_name, review_ms, 0);
 
--- Returns whether the stamp is valid and its review is in the future, by less than 2^22 ms, which is
--- about 70 minutes. The mask omits those 22 bits.
-CREATE OR REPLACE FUNCTION highwater.is_fresh(stamp regclass, counter regclass) RETURNS boolean
-RETURN ((pg_sequence_last_value(stamp) # highwater.fingerprint(counter)) - (highwater.clock_ms() << 21))
-    & -8796090925057 = 0; -- 0xFFFFF800001FFFFF
+-- Returns whether a stamp's review is in the future, by less than 2^22 ms. That is about 70 minutes,
+-- and longer than any maximum age.
+CREATE OR REPLACE FUNCTION highwater.is_before_review(stamp bigint) RETURNS boolean
+RETURN ((stamp >> 21) - highwater.clock_ms()) >> 22 = 0; -- 21 is low_water_bits.
 
 -- Returns an object that has {"reserve_ms": N} or {"max_age_ms": N} for each sequence with a buffer.
 -- Unlike a table, a function is in no publication, in every schema dump, and visible to old snapshots.
 IF to_regproc('highwater.settings') IS NULL THEN
     CREATE FUNCTION highwater.settings() RETURNS jsonb RETURN '{}'::jsonb;
 END IF;
+
+-- Returns an object with the smallest reserve of each sequence for which that differs from the default.
+IF to_regproc('highwater.floors') IS NULL THEN
+    CREATE FUNCTION highwater.floors() RETURNS jsonb RETURN '{}'::jsonb;
+END IF;
+
+-- The default suits a narrow key, because each restart wastes the reserve.
+CREATE OR REPLACE FUNCTION highwater.default_floor_ids() RETURNS bigint IMMUTABLE RETURN 1000;
+
+-- Creates a register unless it exists. Every role can read it, because pg_dump needs that.
+CREATE OR REPLACE PROCEDURE highwater.create_register(sequence_name text, register text)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF highwater.register(sequence_name, register) IS NULL THEN
+        EXECUTE format('CREATE SEQUENCE %1$s MINVALUE -9223372036854775807 START 0;
+            ALTER SEQUENCE %1$s OWNER TO %2$s; GRANT %3$s ON SEQUENCE %1$s TO PUBLIC',
+            highwater.register_name(sequence_name, register),
+            (SELECT proowner::regrole FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc),
+            CASE WHEN register IN ('ticket', 'counter') THEN 'SELECT, USAGE' ELSE 'SELECT' END);
+    END IF;
+END $$;
 
 -- Counts the calls of highwater.discard, so that a lease from before a call is not stored after it.
 CREATE SEQUENCE IF NOT EXISTS highwater.discards;
@@ -403,8 +454,8 @@ IF to_regtype('highwater.buffer') IS NULL THEN
         increment bigint,
         is_own boolean,         -- Whether the stamp is valid. If not, the fields below have no meaning.
         is_due boolean,         -- Whether the time of the review has come.
-        latest_id bigint,
-        highest_id bigint,      -- The last id of both ranges.
+        latest_id bigint,       -- -1 if there is no current range.
+        highest_id bigint,      -- The last id of both ranges, or -1 if neither exists.
         current_ids bigint,
         spare_ids bigint,
         used_ids bigint,        -- Since the measurement of demand began.
@@ -418,7 +469,11 @@ CREATE OR REPLACE FUNCTION highwater.review_period_ms() RETURNS bigint IMMUTABLE
 -- A measurement starts with this much of the previous one, so that it has a result from its start.
 CREATE OR REPLACE FUNCTION highwater.carried_ms() RETURNS bigint IMMUTABLE RETURN 2000;
 
--- Returns the state of a buffer. It is consistent only under the buffer's lock.
+CREATE OR REPLACE FUNCTION highwater.measurement_ms() RETURNS bigint IMMUTABLE
+RETURN highwater.review_period_ms() + highwater.carried_ms();
+
+-- Returns the state of a buffer. It is consistent only under the buffer's lock. A restore can write a
+-- register at any time, so each is read once.
 CREATE OR REPLACE FUNCTION highwater.read_buffer(sequence_name text) RETURNS highwater.buffer
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -426,39 +481,75 @@ DECLARE
     clock_error_ms CONSTANT bigint := 24 * 3600 * 1000;
     now_ms CONSTANT bigint := highwater.clock_ms();
     started_ms CONSTANT bigint := date_part('epoch', pg_postmaster_start_time()) * 1000;
-    counter CONSTANT regclass := highwater.register(sequence_name, 'counter');
-    stamp CONSTANT regclass := highwater.register(sequence_name, 'stamp');
     settings CONSTANT jsonb := highwater.settings() -> sequence_name;
-    last_id CONSTANT bigint := highwater.load(sequence_name, 'last');
-    spare_last CONSTANT bigint := highwater.load(sequence_name, 'spare_last');
-    decoded_stamp bigint;
+    last_id CONSTANT bigint := -highwater.load(sequence_name, 'last');
+    spare_first CONSTANT bigint := highwater.load(sequence_name, 'spare_first');
+    fingerprint bigint;
+    stamp bigint;
     review_ms bigint;
+    ids numeric;
     b highwater.buffer;
 BEGIN
     -- The fingerprint must not come from statistics that this transaction has cached.
     PERFORM pg_stat_clear_snapshot();
-    -- In a copy, this is a random number.
-    decoded_stamp := pg_sequence_last_value(stamp) # highwater.fingerprint(counter);
-    review_ms := decoded_stamp >> 21;
+    fingerprint := highwater.fingerprint_of(highwater.register(sequence_name, 'ticket'));
+    stamp := highwater.read_stamp(sequence_name);
+    review_ms := stamp >> highwater.low_water_bits();
     b.reserve_ms := settings ->> 'reserve_ms';
     b.max_age_ms := settings ->> 'max_age_ms';
-    b.increment := (pg_sequence_parameters(counter)).increment;
-    b.is_own := (decoded_stamp = review_ms << 21
-        AND review_ms BETWEEN least(started_ms, now_ms) - clock_error_ms AND now_ms + clock_error_ms) IS TRUE;
+    b.increment := (pg_sequence_parameters(highwater.register(sequence_name, 'counter'))).increment;
+    b.is_own := (review_ms BETWEEN least(started_ms, now_ms) - clock_error_ms AND now_ms + clock_error_ms) IS TRUE;
     IF NOT b.is_own THEN
         RETURN b;
     END IF;
-    b.is_due := NOT highwater.is_fresh(stamp, counter);
-    b.latest_id := least(highwater.load(sequence_name, 'counter'), last_id);
-    b.highest_id := greatest(last_id, spare_last);
-    b.current_ids := (last_id - b.latest_id) / b.increment;
-    b.spare_ids := CASE WHEN spare_last < 0 THEN 0
-        ELSE greatest((spare_last - highwater.load(sequence_name, 'spare_first')) / b.increment + 1, 0) END;
-    b.used_ids := greatest(b.latest_id - highwater.load(sequence_name, 'origin'), 0) / b.increment;
-    b.ids_per_ms := b.used_ids::float8 / greatest(now_ms - review_ms
-        + coalesce(b.max_age_ms, highwater.review_period_ms() + highwater.carried_ms()), 1);
+    b.is_due := NOT highwater.is_before_review(stamp);
+
+    b.highest_id := -1;
+    b.latest_id := -1;
+    b.current_ids := 0;
+    -- Callers advance the ticket beyond the end of its range too.
+    ids := highwater.seal(fingerprint, last_id, b.increment)::numeric - highwater.load(sequence_name, 'ticket');
+    IF abs(ids) <= highwater.range_ids_max() THEN
+        b.highest_id := last_id;
+        b.current_ids := greatest(ids, 0);
+        b.latest_id := last_id - b.current_ids * b.increment;
+    END IF;
+
+    b.spare_ids := 0;
+    ids := highwater.seal(fingerprint, spare_first, b.increment)::numeric - highwater.load(sequence_name, 'spare_last');
+    IF ids BETWEEN 1 AND highwater.range_ids_max() THEN
+        b.spare_ids := ids;
+        b.highest_id := spare_first + (b.spare_ids - 1) * b.increment;
+    END IF;
+
+    b.used_ids := CASE WHEN b.latest_id < 0 THEN 0
+        ELSE least(greatest(b.latest_id::numeric - highwater.load(sequence_name, 'origin'), 0) / b.increment, highwater.range_ids_max()) END;
+    b.ids_per_ms := b.used_ids::float8 / greatest(now_ms - review_ms + coalesce(b.max_age_ms, highwater.measurement_ms()), 1);
     b.discards := coalesce(pg_sequence_last_value('highwater.discards'), 0);
     RETURN b;
+END $$;
+
+-- Replaces the current range with the `ids` that end at `last_id`. The caller holds the lock.
+CREATE OR REPLACE PROCEDURE highwater.start_range(sequence_name text, last_id bigint, ids bigint, increment bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    fingerprint CONSTANT bigint := highwater.fingerprint_of(highwater.register(sequence_name, 'ticket'));
+BEGIN
+    PERFORM highwater.store(sequence_name, 'ticket', 0);
+    PERFORM highwater.store(sequence_name, 'counter', last_id - ids * increment);
+    PERFORM highwater.store(sequence_name, 'last', -last_id);
+    PERFORM highwater.store(sequence_name, 'ticket', highwater.seal(fingerprint, last_id, increment) - ids);
+END $$;
+
+-- Sets the time of a reserve's next review. A measurement ends then and has a fixed length, so the part
+-- of it that has already passed is filled in at the measured rate. The caller holds the lock.
+CREATE OR REPLACE PROCEDURE highwater.schedule_review(sequence_name text, b highwater.buffer, delay_ms bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    carried_ids CONSTANT bigint := b.ids_per_ms * (highwater.measurement_ms() - delay_ms);
+BEGIN
+    PERFORM highwater.store(sequence_name, 'origin', b.latest_id - carried_ids * b.increment);
+    PERFORM highwater.set_review(sequence_name, highwater.clock_ms() + delay_ms);
 END $$;
 
 -- Takes the buffer's lock. The caller releases it by raising HW000 in its block, which rolls back
@@ -467,58 +558,101 @@ END $$;
 CREATE OR REPLACE FUNCTION highwater.lock_buffer(sequence_name text) RETURNS void SET lock_timeout = 0
 RETURN pg_advisory_xact_lock(hashtextextended('highwater buffer ' || sequence_name, 0));
 
--- Takes an id under the lock, or returns null if the buffer is empty. Also returns the state that it
--- leaves, and the number of ids that the buffer should have.
-CREATE OR REPLACE FUNCTION highwater.review(sequence_name text, OUT id bigint, OUT b highwater.buffer, OUT target bigint)
+-- Returns the number of ids that a buffer should have.
+CREATE OR REPLACE FUNCTION highwater.target_ids(sequence_name text, b highwater.buffer) RETURNS bigint
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    -- The reserve of a quiet table, and of every table after a restart.
-    floor_ids CONSTANT bigint := 1000;
+    floor_ids CONSTANT bigint := coalesce((highwater.floors() ->> sequence_name)::bigint, highwater.default_floor_ids());
+    low_water CONSTANT bigint := highwater.read_stamp(sequence_name) & highwater.low_water_max();
+BEGIN
+    IF b.max_age_ms IS NOT NULL THEN
+        -- A range is as large as the database can use before it expires, but grows gradually.
+        RETURN greatest(least(b.ids_per_ms * b.max_age_ms, 4 * b.used_ids), 1);
+    END IF;
+    IF b.is_due THEN
+        -- The reserve must still be complete at the next review, also if the demand rises by 10%.
+        RETURN greatest(1.1 * b.ids_per_ms * (b.reserve_ms + highwater.review_period_ms()), floor_ids);
+    END IF;
+    -- A short burst is not a rate, so the buffer grows only with the ids that were used. The low-water
+    -- level preserves the target of the latest review.
+    RETURN greatest(2 * b.used_ids, floor_ids, CASE WHEN low_water > 0 THEN low_water + b.spare_ids END);
+END $$;
+
+-- Brings a buffer up to date under its lock. With `takes_id`, it also returns an id unless the buffer is
+-- empty. Returns the state that it leaves, and the number of ids that the buffer should have.
+CREATE OR REPLACE FUNCTION highwater.review(
+    sequence_name text, takes_id boolean, OUT id bigint, OUT b highwater.buffer, OUT target bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    ticket CONSTANT regclass := highwater.register(sequence_name, 'ticket');
     counter CONSTANT regclass := highwater.register(sequence_name, 'counter');
+    last_id bigint;
+    ids_after bigint;
 BEGIN
     PERFORM highwater.lock_buffer(sequence_name);
     b := highwater.read_buffer(sequence_name);
     IF NOT b.is_own THEN
-        -- A connection would keep values from beyond one range, and accept them in the next.
-        IF (pg_sequence_parameters(counter)).cache_size > 1 THEN
-            PERFORM highwater.fail(sequence_name, '55000',
-                format('a cache would repeat the ids of its buffer; run ALTER SEQUENCE %s CACHE 1', counter));
-        END IF;
-        PERFORM highwater.store(sequence_name, register, -1) FROM unnest('{last, spare_last, origin}'::text[]) AS register;
+        PERFORM highwater.store(sequence_name, 'ticket', 0), highwater.store(sequence_name, 'spare_last', -1);
         PERFORM highwater.set_review(sequence_name, highwater.clock_ms() + coalesce(b.max_age_ms, highwater.review_period_ms()));
         b := highwater.read_buffer(sequence_name);
     END IF;
+    target := highwater.target_ids(sequence_name, b);
 
-    IF b.max_age_ms IS NOT NULL THEN
-        -- A range is as large as the database can use before it expires, but grows gradually.
-        target := greatest(least(b.ids_per_ms * b.max_age_ms, 4 * b.used_ids), 1);
-        IF b.is_due THEN
-            PERFORM highwater.store(sequence_name, 'spare_last', -1);
-            PERFORM highwater.store(sequence_name, 'last', b.latest_id);
-            b := highwater.read_buffer(sequence_name);
+    IF b.is_due AND b.max_age_ms IS NOT NULL THEN
+        PERFORM highwater.store(sequence_name, 'spare_last', -1);
+        IF b.current_ids > 0 THEN
+            CALL highwater.start_range(sequence_name, b.latest_id, 0, b.increment);
         END IF;
-    ELSIF b.is_due THEN
-        -- The reserve must still be complete at the next review, also if the demand rises by 10%.
-        target := greatest(1.1 * b.ids_per_ms * (b.reserve_ms + highwater.review_period_ms()), floor_ids);
-        PERFORM highwater.store(sequence_name, 'origin', b.latest_id - (b.ids_per_ms * highwater.carried_ms())::bigint * b.increment);
-        PERFORM highwater.set_review(sequence_name, highwater.clock_ms() + highwater.review_period_ms());
-    ELSE
-        -- A short burst is not a rate, so the buffer grows only with the ids that were used.
-        target := greatest(2 * b.used_ids, floor_ids);
+        b := highwater.read_buffer(sequence_name);
     END IF;
 
-    IF b.current_ids > 0 THEN
-        id := nextval(counter);
+    IF takes_id AND b.current_ids > 0 THEN
+        last_id := b.latest_id + b.current_ids * b.increment;
+        ids_after := nextval(ticket) # highwater.seal(highwater.fingerprint_of(ticket), last_id, b.increment);
         -- Callers without the lock may have taken the rest.
-        id := CASE WHEN id <= highwater.load(sequence_name, 'last') THEN id END;
+        IF ids_after BETWEEN 0 AND highwater.range_ids_max() THEN
+            id := last_id - ids_after * b.increment;
+            b.current_ids := ids_after;
+            -- While a review is due, no other caller takes a ticket, so the counter can be set back in step.
+            PERFORM CASE WHEN b.is_due THEN setval(counter, id) ELSE nextval(counter) END;
+        END IF;
     END IF;
-    IF id IS NULL AND b.spare_ids > 0 THEN
-        id := highwater.load(sequence_name, 'spare_first');
+    IF takes_id AND id IS NULL AND b.spare_ids > 0 THEN
+        id := b.highest_id - (b.spare_ids - 1) * b.increment;
         PERFORM highwater.store(sequence_name, 'spare_last', -1);
         PERFORM highwater.store(sequence_name, 'origin', id - (b.used_ids + b.current_ids + 1) * b.increment);
-        PERFORM highwater.store(sequence_name, 'counter', id);
-        PERFORM highwater.store(sequence_name, 'last', b.highest_id);
-        b := highwater.read_buffer(sequence_name);
+        CALL highwater.start_range(sequence_name, b.highest_id, b.spare_ids - 1, b.increment);
+        b.current_ids := b.spare_ids - 1;
+        b.spare_ids := 0;
+    END IF;
+    b.latest_id := coalesce(id, b.latest_id);
+
+    IF b.reserve_ms IS NOT NULL THEN
+        IF b.is_due THEN
+            CALL highwater.schedule_review(sequence_name, b, highwater.review_period_ms());
+        END IF;
+        -- Below the target, this caller refills the buffer, and the others need not try.
+        PERFORM highwater.write_stamp(sequence_name, highwater.read_stamp(sequence_name) >> highwater.low_water_bits(),
+            CASE WHEN b.current_ids + b.spare_ids < target THEN 0 ELSE greatest(target - b.spare_ids, 0) END);
+    END IF;
+    RAISE SQLSTATE 'HW000';
+EXCEPTION WHEN SQLSTATE 'HW000' THEN
+    RETURN;
+END $$;
+
+-- Makes a reserve's next review due after this delay at the latest.
+CREATE OR REPLACE PROCEDURE highwater.hasten_review(sequence_name text, delay_ms bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    b highwater.buffer;
+BEGIN
+    PERFORM highwater.lock_buffer(sequence_name);
+    b := highwater.read_buffer(sequence_name);
+    IF b.is_own AND b.reserve_ms IS NOT NULL
+        AND highwater.read_stamp(sequence_name) >> highwater.low_water_bits() > highwater.clock_ms() + delay_ms
+    THEN
+        -- A review is due only after its time.
+        CALL highwater.schedule_review(sequence_name, b, delay_ms - 1);
     END IF;
     RAISE SQLSTATE 'HW000';
 EXCEPTION WHEN SQLSTATE 'HW000' THEN
@@ -548,14 +682,16 @@ BEGIN
 
     PERFORM highwater.lock_buffer(sequence_name);
     b := highwater.read_buffer(sequence_name);
-    IF highwater.is_unchanged(b, earlier) THEN
+    IF highwater.is_unchanged(b, earlier) AND b.increment = earlier.increment THEN
         PERFORM highwater.store(sequence_name, 'spare_last', -1);
         IF b.max_age_ms IS NOT NULL THEN
             PERFORM highwater.store(sequence_name, 'origin', b.latest_id);
             PERFORM highwater.set_review(sequence_name, granted.received_ms + b.max_age_ms);
         END IF;
         PERFORM highwater.store(sequence_name, 'spare_first', granted.first_id);
-        PERFORM highwater.store(sequence_name, 'spare_last', granted.first_id + (granted.size - 1) * granted.increment);
+        PERFORM highwater.store(sequence_name, 'spare_last',
+            highwater.seal(highwater.fingerprint_of(highwater.register(sequence_name, 'ticket')), granted.first_id, b.increment)
+            - ((granted.size - 1) * granted.increment / b.increment + 1));
     END IF;
     RAISE SQLSTATE 'HW000';
 EXCEPTION WHEN SQLSTATE 'HW000' THEN
@@ -570,12 +706,14 @@ END $$;
 --
 -- From PostgreSQL 16, nothing limits the wait for a connection to a frozen node. A refill therefore
 -- connects to one node, and holds a lock for that node. If it stalls, other callers try the next node.
+-- A terminated session runs no handler, so an attempt is recorded before it connects.
 --
 -- These registers describe the cluster, for all buffers. They only decide when and where to lease, so
 -- they need no lock and no stamp.
 
 CREATE SEQUENCE IF NOT EXISTS highwater.node MINVALUE 0;              -- The position of the node to try next.
 CREATE SEQUENCE IF NOT EXISTS highwater.dialed_ms MINVALUE 0;         -- The start of the latest attempt.
+CREATE SEQUENCE IF NOT EXISTS highwater.unanswered_ms MINVALUE 0;     -- The first attempt without an outcome, or 0.
 CREATE SEQUENCE IF NOT EXISTS highwater.failing_since_ms MINVALUE 0;  -- The first of a series of failures.
 CREATE SEQUENCE IF NOT EXISTS highwater.failed_ms MINVALUE 0;         -- Its latest failure, or 0 after a success.
 CREATE SEQUENCE IF NOT EXISTS highwater.gave_up_ms MINVALUE 0;        -- The latest failure on all nodes, or 0.
@@ -660,7 +798,7 @@ BEGIN
     IF NOT highwater.is_failing() THEN
         PERFORM setval('highwater.failing_since_ms', highwater.clock_ms()), setval('highwater.cause', 1);
     END IF;
-    PERFORM setval('highwater.failed_ms', highwater.clock_ms());
+    PERFORM setval('highwater.failed_ms', highwater.clock_ms()), setval('highwater.unanswered_ms', 0);
 END $$;
 
 -- Returns whether attempts have kept failing for longer than a node waits for an election. One failure,
@@ -672,6 +810,26 @@ RETURN highwater.is_failing()
 -- Adds 25% to a number of ids, so that a small rise in demand needs no further lease.
 CREATE OR REPLACE FUNCTION highwater.with_headroom(ids bigint) RETURNS bigint IMMUTABLE RETURN ids * 5 / 4;
 
+-- Takes the lock that limits a node to one attempt, so that the callers of many tables cannot fill the
+-- application's pool while they wait for it. Returns false if it is taken and the cluster is failing.
+CREATE OR REPLACE FUNCTION highwater.lock_node(node bigint, deadline_ms bigint) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    -- The other half of the time is for the node's response.
+    waiting_deadline_ms CONSTANT bigint := (highwater.clock_ms() + deadline_ms) / 2;
+BEGIN
+    WHILE NOT pg_try_advisory_xact_lock(hashtextextended('highwater refill', node)) LOOP
+        IF highwater.is_failing() OR coalesce(pg_sequence_last_value('highwater.node'), 0) <> node THEN
+            RETURN false;
+        END IF;
+        IF highwater.clock_ms() > waiting_deadline_ms THEN
+            RAISE lock_not_available USING MESSAGE = 'another refill is waiting for the node';
+        END IF;
+        PERFORM pg_sleep(0.002);
+    END LOOP;
+    RETURN true;
+END $$;
+
 -- Refills a buffer from one node. Returns false if another caller is already waiting for that node.
 CREATE OR REPLACE FUNCTION highwater.try_node(
     node bigint, sequence_name text, b highwater.buffer, target bigint, is_optional boolean, deadline_ms bigint)
@@ -681,20 +839,24 @@ DECLARE
     -- Every role of the session could use an open link or open its own, so none is kept or reused.
     link CONSTANT text := 'highwater_refill';
     is_free boolean;
+    has_dialed boolean := false;
     addresses text[];
     granted highwater.id_range;
     -- An assignment runs no query, so auto_explain cannot log the token.
     ignored text;
 BEGIN
     is_free := pg_try_advisory_xact_lock(hashtextextended('highwater refill ' || sequence_name, node));
-    -- The callers of many tables must not fill the application's pool while they wait for one node.
     IF is_free AND (is_optional OR highwater.is_outage()) THEN
-        is_free := pg_try_advisory_xact_lock(hashtextextended('highwater refill', node));
+        is_free := highwater.lock_node(node, deadline_ms);
     END IF;
     IF is_free THEN
         PERFORM setval('highwater.dialed_ms', highwater.clock_ms());
     END IF;
     IF is_free AND highwater.is_unchanged(highwater.read_buffer(sequence_name), b) THEN
+        has_dialed := true;
+        IF highwater.age_ms('highwater.unanswered_ms') IS NULL THEN
+            PERFORM setval('highwater.unanswered_ms', highwater.clock_ms());
+        END IF;
         addresses := highwater.node_addresses();
         ignored := highwater.close_link(link);
         ignored := highwater.open_link(link, addresses[node % cardinality(addresses) + 1]);
@@ -702,7 +864,8 @@ BEGIN
         granted := highwater.request_refill(link, sequence_name,
             highwater.with_headroom(b.spare_ids) + 1, highwater.with_headroom(target), is_optional, deadline_ms);
         ignored := highwater.close_link(link);
-        PERFORM setval('highwater.node', node), setval('highwater.failed_ms', 0), setval('highwater.gave_up_ms', 0);
+        PERFORM setval('highwater.node', node), setval('highwater.unanswered_ms', 0),
+            setval('highwater.failed_ms', 0), setval('highwater.gave_up_ms', 0);
         IF granted.size > 0 THEN
             PERFORM highwater.store_range(sequence_name, granted, b);
         END IF;
@@ -713,11 +876,16 @@ EXCEPTION
         RETURN is_free;
     WHEN query_canceled THEN
         ignored := highwater.close_link(link);
-        -- Under a short statement_timeout, this is the only sign of a frozen node.
-        PERFORM highwater.leave_node(node);
+        -- Under a short statement_timeout, this is the first sign of a frozen node.
+        IF has_dialed THEN
+            PERFORM highwater.leave_node(node);
+        END IF;
         RAISE;
     WHEN OTHERS THEN
         ignored := highwater.close_link(link);
+        IF has_dialed THEN
+            PERFORM setval('highwater.unanswered_ms', 0);
+        END IF;
         RAISE;
 END $$;
 
@@ -745,6 +913,9 @@ DECLARE
     cause text;
 BEGIN
     LOOP
+        IF highwater.age_ms('highwater.unanswered_ms') >= stall_ms THEN
+            PERFORM highwater.leave_node(coalesce(pg_sequence_last_value('highwater.node'), 0));
+        END IF;
         node := coalesce(pg_sequence_last_value('highwater.node'), 0);
         BEGIN
             IF highwater.try_node(node, sequence_name, b, target, is_optional,
@@ -789,12 +960,53 @@ IF to_regtype('highwater.permit') IS NULL THEN
     CREATE DOMAIN highwater.permit AS boolean CHECK (has_server_privilege('highwater', 'USAGE'));
 END IF;
 
+-- The pause after a failed refill of a buffer that still has ids.
+CREATE OR REPLACE FUNCTION highwater.optional_pause_ms() RETURNS bigint IMMUTABLE RETURN 5000;
+
+-- Refills a reserve if it is below its target. Returns null, or the reason why it is still below. The
+-- next review then comes as soon as another attempt can succeed.
+CREATE OR REPLACE FUNCTION highwater.top_up(sequence_name text, b highwater.buffer, target bigint, may_pause boolean)
+RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    is_paused CONSTANT boolean := may_pause AND highwater.is_failing()
+        AND highwater.age_ms('highwater.dialed_ms') <= highwater.optional_pause_ms();
+BEGIN
+    IF b.reserve_ms IS NULL OR b.current_ids + b.spare_ids >= target THEN
+        RETURN NULL;
+    END IF;
+    IF NOT is_paused THEN
+        IF highwater.refill(sequence_name, b, target, true, 0) THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+    IF highwater.is_failing() THEN
+        CALL highwater.hasten_review(sequence_name, highwater.optional_pause_ms());
+        RETURN 'the latest refill failed: ' || (highwater.causes())[pg_sequence_last_value('highwater.cause')];
+    END IF;
+    -- Another caller is refilling this buffer, but does not know the target of a new review.
+    IF b.is_due THEN
+        CALL highwater.hasten_review(sequence_name, 0);
+    END IF;
+    RETURN NULL;
+EXCEPTION
+    WHEN lock_not_available THEN
+        CALL highwater.hasten_review(sequence_name, 0);
+        RETURN SQLERRM;
+    WHEN query_canceled THEN
+        CALL highwater.hasten_review(sequence_name, 0);
+        RAISE;
+    WHEN OTHERS THEN
+        CALL highwater.hasten_review(sequence_name, highwater.optional_pause_ms());
+        RAISE LOG '%', SQLERRM USING DETAIL = format('%s ids are left in the reserve.', b.current_ids + b.spare_ids);
+        RETURN SQLERRM;
+END $$;
+
 -- Returns an id from a buffer that needs a review or a refill. Only the owner can write registers.
 CREATE OR REPLACE FUNCTION highwater.take_from_buffer(sequence_name text, permit highwater.permit) RETURNS bigint
 LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path FROM CURRENT AS $$
 DECLARE
-    -- The pauses after a failed refill, for callers with an id and for those without.
-    optional_pause_ms CONSTANT bigint := 5000;
+    -- The pause after a failed refill of an empty buffer.
     pause_ms CONSTANT bigint := 1000;
     -- In an outage, callers wait this long for another's attempt, in case the cluster has recovered.
     outage_wait_ms CONSTANT bigint := 250;
@@ -802,18 +1014,24 @@ DECLARE
     waited_ms bigint;
     taken record;
     b highwater.buffer;
+    target bigint;
+    needed_ids bigint;
 BEGIN
     IF highwater.register(sequence_name, 'counter') IS NULL THEN
         RAISE undefined_object USING MESSAGE = format('the sequence "%s" has no buffer', sequence_name);
     END IF;
     LOOP
-        taken := highwater.review(sequence_name);
+        taken := highwater.review(sequence_name, takes_id => true);
         b := taken.b;
+        target := greatest(target, taken.target);
         EXIT WHEN taken.id IS NOT NULL;
 
         EXIT WHEN highwater.age_ms('highwater.gave_up_ms') < pause_ms;
         waited_ms := highwater.clock_ms() - begun_ms;
-        CONTINUE WHEN highwater.refill(sequence_name, b, taken.target, false, waited_ms);
+        -- Only an optional lease leaves a part of the token's quota to other tables, so that fills a reserve.
+        needed_ids := CASE WHEN b.reserve_ms IS NULL THEN taken.target
+            ELSE least(target, greatest(2 * b.used_ids, highwater.default_floor_ids())) END;
+        CONTINUE WHEN highwater.refill(sequence_name, b, needed_ids, false, waited_ms);
         EXIT WHEN highwater.is_outage() AND greatest(highwater.age_ms('highwater.dialed_ms'), waited_ms) > outage_wait_ms;
         PERFORM pg_sleep(least(1 + waited_ms / 4, 50) / 1000.0);
     END LOOP;
@@ -822,16 +1040,29 @@ BEGIN
             || (highwater.causes())[pg_sequence_last_value('highwater.cause')]);
     END IF;
 
-    IF b.reserve_ms IS NOT NULL AND b.current_ids + b.spare_ids < taken.target
-        AND (NOT highwater.is_failing() OR highwater.age_ms('highwater.dialed_ms') > optional_pause_ms)
-    THEN
-        BEGIN
-            PERFORM highwater.refill(sequence_name, b, taken.target, true, 0);
-        EXCEPTION WHEN OTHERS THEN
-            RAISE LOG '%', SQLERRM USING DETAIL = format('%s ids are left in the reserve.', b.current_ids + b.spare_ids);
-        END;
-    END IF;
+    PERFORM highwater.top_up(sequence_name, b, target, may_pause => true);
     RETURN highwater.as_lastval(taken.id);
+END $$;
+
+-- Refills a reserve that has reached its low-water level.
+CREATE OR REPLACE FUNCTION highwater.refill_at_low_water(sequence_name text, permit highwater.permit) RETURNS void
+LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path FROM CURRENT AS $$
+DECLARE
+    reviewed record;
+BEGIN
+    reviewed := highwater.review(sequence_name, takes_id => false);
+    PERFORM highwater.top_up(sequence_name, reviewed.b, reviewed.target, may_pause => true);
+END $$;
+
+-- Reviews a buffer, and refills it before an insert would have to. Returns null, or the reason for a failure.
+CREATE OR REPLACE FUNCTION highwater.fill_reserve(sequence_name text, may_pause boolean, permit highwater.permit) RETURNS text
+LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path FROM CURRENT SET client_min_messages = warning AS $$
+DECLARE
+    reviewed record;
+BEGIN
+    CALL highwater.hasten_review(sequence_name, 0);
+    reviewed := highwater.review(sequence_name, takes_id => false);
+    RETURN highwater.top_up(sequence_name, reviewed.b, highwater.with_headroom(reviewed.target), may_pause);
 END $$;
 
 ----------------------------------------------------------------------------------------------------
@@ -846,6 +1077,13 @@ BEGIN
     RETURN highwater.register(sequence_name, register);
 END $$;
 
+-- Returns a buffer's increment in the same way. It is part of each seal, so an old plan takes no wrong id.
+CREATE OR REPLACE FUNCTION highwater.planned_increment(sequence_name text) RETURNS bigint
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN (pg_catalog.pg_sequence_parameters(highwater.register(sequence_name, 'counter'))).increment;
+END $$;
+
 -- Returns an id if highwater.take has none.
 CREATE OR REPLACE FUNCTION highwater.take_slowly(sequence_name text) RETURNS bigint
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -854,19 +1092,50 @@ BEGIN
     RETURN highwater.take_from_buffer(sequence_name, true);
 END $$;
 
--- Returns an id from a buffer, normally without its lock. Within a CASE, PostgreSQL evaluates these
--- operands from left to right, which is the order that the buffer's invariant needs. PL/pgSQL plans the
--- expression once per connection, whereas SQL would add it to the planning of every statement.
-CREATE OR REPLACE FUNCTION highwater.take(sequence_name text, counter regclass, last regclass, stamp regclass) RETURNS bigint
+-- Returns an id that the caller has taken, and makes it the result of lastval(). The counter has not done
+-- that if concurrent callers advanced it in another order, and a refill changes lastval() too.
+CREATE OR REPLACE FUNCTION highwater.return_slowly(sequence_name text, id bigint, is_low boolean) RETURNS bigint
 LANGUAGE plpgsql AS $$
 BEGIN
-    RETURN CASE
-        WHEN pg_catalog.has_server_privilege('highwater', 'USAGE')
-            AND highwater.is_fresh(stamp, counter)
-            AND pg_catalog.pg_sequence_last_value(last) OPERATOR(pg_catalog.>=) pg_catalog.nextval(counter)
-        THEN pg_catalog.currval(counter)
-        ELSE highwater.take_slowly(sequence_name)
-    END;
+    IF is_low THEN
+        PERFORM highwater.refill_at_low_water(sequence_name, true);
+    END IF;
+    RETURN highwater.as_lastval(id);
+END $$;
+
+-- The next 2 functions are the steps of highwater.take. Each call in them would slow the first insert of
+-- a connection by about 0.1 ms, so they spell out range_ids_max, 4294967295, and low_water_max, 2097151.
+
+-- Takes a ticket if the role may lease and no review is due. If the ticket is valid, the result is the
+-- number of ids that the range has after it.
+CREATE OR REPLACE FUNCTION highwater.draw(ticket regclass, increment bigint, last_id bigint, stamp bigint, fingerprint bigint)
+RETURNS bigint
+RETURN CASE WHEN has_server_privilege('highwater', 'USAGE') AND highwater.is_before_review(stamp # fingerprint)
+    THEN nextval(ticket) # highwater.seal(fingerprint, last_id, increment) END;
+
+-- Returns the id of a valid ticket, and otherwise one from highwater.take_slowly.
+CREATE OR REPLACE FUNCTION highwater.redeem(
+    sequence_name text, counter regclass, increment bigint, last_id bigint, stamp bigint, fingerprint bigint, ids_after bigint)
+RETURNS bigint
+RETURN CASE
+    WHEN (ids_after BETWEEN 0 AND 4294967295) IS NOT TRUE THEN highwater.take_slowly(sequence_name)
+    WHEN nextval(counter) > last_id THEN highwater.take_slowly(sequence_name)
+    WHEN currval(counter) = last_id - ids_after * increment AND ids_after >= (stamp # fingerprint) & 2097151
+        THEN last_id - ids_after * increment
+    ELSE highwater.return_slowly(sequence_name, last_id - ids_after * increment, ids_after < (stamp # fingerprint) & 2097151)
+END;
+
+-- Returns an id from a buffer, normally without its lock. PostgreSQL does not define the order of the
+-- operands in an expression, so the caller reads `last` and `stamp`, and each later step is a statement.
+-- PL/pgSQL plans those once per connection, whereas SQL would add them to the planning of every statement.
+CREATE OR REPLACE FUNCTION highwater.take(
+    sequence_name text, ticket regclass, counter regclass, increment bigint, last_id bigint, stamp bigint) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+    fingerprint CONSTANT bigint := highwater.fingerprint_of(ticket);
+    ids_after CONSTANT bigint := highwater.draw(ticket, increment, last_id, stamp, fingerprint);
+BEGIN
+    RETURN highwater.redeem(sequence_name, counter, increment, last_id, stamp, fingerprint, ids_after);
 END $$;
 
 -- Defines highwater.next_id, which returns a new id of the Highwater sequence with exactly this name.
@@ -876,8 +1145,10 @@ BEGIN
     CREATE OR REPLACE FUNCTION highwater.next_id(sequence_name text) RETURNS bigint VOLATILE
     RETURN CASE WHEN highwater.planned_register(sequence_name, 'counter') IS NULL
         THEN highwater.take_from_connection(sequence_name)
-        ELSE highwater.take(sequence_name, highwater.planned_register(sequence_name, 'counter'),
-            highwater.planned_register(sequence_name, 'last'), highwater.planned_register(sequence_name, 'stamp'))
+        ELSE highwater.take(sequence_name, highwater.planned_register(sequence_name, 'ticket'),
+            highwater.planned_register(sequence_name, 'counter'), highwater.planned_increment(sequence_name),
+            -pg_sequence_last_value(highwater.planned_register(sequence_name, 'last')),
+            pg_sequence_last_value(highwater.planned_register(sequence_name, 'stamp')))
     END;
 END $$;
 
@@ -893,14 +1164,55 @@ DECLARE
 BEGIN
     IF pg_catalog.jsonb_exists(highwater.settings(), sequence_name) THEN
         counter := highwater.register(sequence_name, 'counter');
-        RETURN highwater.take(sequence_name, counter,
-            highwater.register(sequence_name, 'last'), highwater.register(sequence_name, 'stamp'));
+        RETURN highwater.take(sequence_name, highwater.register(sequence_name, 'ticket'),
+            counter, (pg_catalog.pg_sequence_parameters(counter)).increment,
+            OPERATOR(pg_catalog.-) highwater.load(sequence_name, 'last'), highwater.load(sequence_name, 'stamp'));
     END IF;%s;
 END $$, (SELECT prosrc FROM pg_proc WHERE oid = 'highwater.take_from_connection'::regproc)));
 -- `highwater postgres convert` replaces a stand-in only when the cluster has its sequences.
 ELSIF current_setting('highwater.keeps_stand_in', true) IS DISTINCT FROM 'on' THEN
     CALL highwater.inline_next_id();
 END IF;
+
+-- A buffer of release 0.7.0 lacks a ticket, and a running statement may still call its function.
+FOR buffer_name IN SELECT jsonb_object_keys(highwater.settings()) LOOP
+    CALL highwater.create_register(buffer_name, 'ticket');
+END LOOP;
+IF to_regprocedure('highwater.take(text, regclass, regclass, regclass)') IS NOT NULL THEN
+    CREATE OR REPLACE FUNCTION highwater.take(sequence_name text, counter regclass, last regclass, stamp regclass) RETURNS bigint
+    LANGUAGE plpgsql AS 'BEGIN RETURN highwater.next_id(sequence_name); END';
+END IF;
+
+-- Fills every reserve that is low or empty. Fails after the last one if it could not fill some.
+CREATE OR REPLACE PROCEDURE highwater.fill_reserves() LANGUAGE plpgsql AS $$
+DECLARE
+    -- A transaction locks the registers of each buffer that it reads. A SET clause would forbid the commit.
+    buffers_per_transaction CONSTANT integer := 200;
+    name pg_catalog.text;
+    begins_transaction boolean;
+    failure pg_catalog.text;
+    first_failure pg_catalog.text;
+    failures integer := 0;
+BEGIN
+    PERFORM highwater.require_usage();
+    FOR name, begins_transaction IN
+        SELECT key, pg_catalog.mod(number, buffers_per_transaction) OPERATOR(pg_catalog.=) 0
+        FROM pg_catalog.jsonb_object_keys(highwater.settings()) WITH ORDINALITY AS buffers (key, number)
+    LOOP
+        IF begins_transaction THEN
+            COMMIT;
+        END IF;
+        -- In an outage, only the first reserve waits for the nodes.
+        failure := highwater.fill_reserve(name, first_failure IS NOT NULL, true);
+        IF failure IS NOT NULL THEN
+            failures := failures OPERATOR(pg_catalog.+) 1;
+            first_failure := coalesce(first_failure, failure);
+        END IF;
+    END LOOP;
+    IF first_failure IS NOT NULL THEN
+        RAISE system_error USING MESSAGE = pg_catalog.format('could not fill %s of the reserves: %s', failures, first_failure);
+    END IF;
+END $$;
 
 -- Drops the unused ids of one buffer, or of all. The next id then comes from a new lease.
 CREATE OR REPLACE PROCEDURE highwater.discard(sequence_name text DEFAULT NULL)
@@ -947,8 +1259,8 @@ END $$;
 GRANT USAGE ON SCHEMA highwater TO PUBLIC;
 GRANT USAGE, SELECT ON SEQUENCE highwater.calls TO PUBLIC;
 GRANT USAGE, SELECT, UPDATE ON SEQUENCE highwater.last_id, highwater.logged_id TO PUBLIC;
-GRANT SELECT ON SEQUENCE highwater.discards, highwater.node, highwater.dialed_ms, highwater.failing_since_ms,
-    highwater.failed_ms, highwater.gave_up_ms, highwater.cause TO PUBLIC;
+GRANT SELECT ON SEQUENCE highwater.discards, highwater.node, highwater.dialed_ms, highwater.unanswered_ms,
+    highwater.failing_since_ms, highwater.failed_ms, highwater.gave_up_ms, highwater.cause TO PUBLIC;
 GRANT EXECUTE ON ALL ROUTINES IN SCHEMA highwater TO PUBLIC;
 
 PERFORM set_config('search_path', callers_path, true);

@@ -188,6 +188,9 @@ BEGIN
   DROP ROUTINE IF EXISTS highwater.check_plan, highwater.read_marks, highwater.drop_plan,
     highwater.keep_tables, highwater.missing_grants, highwater.switch_defaults;
   IF to_regproc('highwater.next_id') IS NULL THEN
+    -- `highwater postgres` also uses these routines of switch.sql.
+    DROP ROUTINE IF EXISTS highwater.inserting_roles, highwater.missing_privileges, highwater.supplied_columns,
+      highwater.switch_sequence;
     DROP SCHEMA highwater;
   END IF;
 END $$;

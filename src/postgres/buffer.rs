@@ -13,6 +13,11 @@ use super::sql::{array, literal};
 /// The number of buffers per transaction, which locks the registers of each.
 const BATCH: usize = 20;
 
+/// A key with at least this maximum is wide: it has so many ids that a large reserve costs nothing.
+const WIDE_MAX_VALUE: u64 = 1_000_000_000_000;
+/// The smallest reserve of a wide key.
+const WIDE_FLOOR: u64 = 100_000;
+
 /// The setting of a buffer, as `highwater.settings()` stores it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -73,6 +78,19 @@ pub(super) fn set_statement(name: &SequenceName, increment: u64, mode: Mode) -> 
     let settings = literal(serde_json::json!(mode));
     let name = literal(name);
     format!("SELECT highwater.set_buffer({name}, {increment}, {settings})")
+}
+
+/// Returns the statement that sets the smallest reserve of each sequence, given its maximum and its
+/// increment.
+pub(super) fn floors_statement<'a>(
+    sequences: impl Iterator<Item = (&'a SequenceName, u64, u64)>,
+) -> String {
+    let floors = sequences.map(|(name, max_value, increment)| {
+        let is_wide = max_value / increment >= WIDE_MAX_VALUE;
+        (name.as_str(), is_wide.then_some(WIDE_FLOOR))
+    });
+    let floors = literal(serde_json::json!(floors.collect::<BTreeMap<_, _>>()));
+    format!("SELECT highwater.set_floors({floors})")
 }
 
 pub(super) async fn discard_one(shard: &Shard, name: &str) -> Result<(), Error> {

@@ -89,6 +89,12 @@ pub(crate) async fn run(
         let Survey { shard, buffers, .. } = inspection.survey;
         report.problems.extend(inspection.problems);
         report.warnings.extend(inspection.warnings);
+        report.warnings.extend(shard.version_warning());
+        let used = inspection.sequences.keys();
+        let used = used.filter_map(|name| buffers.get(name.as_str()));
+        report
+            .warnings
+            .extend(empty_reserves(used).map(|it| it.on(shard)));
         for (name, (keys, stored_id)) in &inspection.sequences {
             let found = existing.get(name);
             let checked = findings::require_covered(name, found, *stored_id)
@@ -277,6 +283,19 @@ fn require_usable(
         return Err(Finding::new(what, CONVERT_HINT));
     }
     Ok(())
+}
+
+/// Returns a warning if an outage that began now would immediately fail the inserts of a reserve.
+fn empty_reserves<'a>(buffers: impl Iterator<Item = &'a Buffer>) -> Option<Finding> {
+    let mut empty = buffers.filter(|it| matches!(it.mode, Mode::ReserveMs(_)) && it.ids_left == 0);
+    let first = &empty.next()?.sequence;
+    let what = match empty.count() {
+        0 => format!("the reserve of {first} is empty"),
+        others => format!("the reserves of {first} and {others} more sequences are empty"),
+    };
+    let hint = "a restart empties the reserves, so schedule CALL highwater.fill_reserves(); after \
+        `convert` has installed it; see docs/guide/shards.md#cover-an-outage";
+    Some(Finding::new(what, hint))
 }
 
 /// Returns a warning for each table name that has different sequences in different schemas. That is

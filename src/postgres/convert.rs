@@ -65,13 +65,19 @@ pub(crate) async fn apply(
     }
     let tables: Vec<_> = plan.surveys.iter().map(|it| tables(plan, it)).collect();
 
+    let sequences = plan.preview.sequences.iter();
+    let floors = buffer::floors_statement(
+        sequences.map(|it| (&it.sequence, value(it.max_value), it.increment)),
+    );
+
     report(Progress::Linking);
     let linker = Linker::new(client, &options.listener, &plan.new_server).await?;
     let linked = each(
         plan.surveys.iter().zip(&tables),
         async |(survey, tables)| {
-            let work =
-                async |transaction: Transaction<'_>| set_up(transaction, &linker, tables).await;
+            let work = async |transaction: Transaction<'_>| {
+                set_up(transaction, &linker, tables, &floors).await
+            };
             Box::pin(survey.shard.transaction(End::Commit, work)).await
         },
     )
@@ -148,6 +154,7 @@ async fn set_up(
     transaction: Transaction<'_>,
     linker: &Linker<'_>,
     tables: &Tables<'_>,
+    floors: &str,
 ) -> Result<Vec<Finding>, Error> {
     if transaction.shard().setup.has_stand_in {
         transaction
@@ -155,6 +162,7 @@ async fn set_up(
             .await?;
     }
     transaction.execute(&sql::install()).await?;
+    transaction.execute(floors).await?;
     let mut warnings = linker.link(transaction, &tables.sequences()).await?;
     tables.grant(transaction).await?;
     tables.verify(transaction).await?;
@@ -294,15 +302,18 @@ async fn cap(part: &Part<'_>, caps: &[u64], options: &Options) -> Result<(), Err
     Ok(())
 }
 
-/// Fills an empty reserve by taking an id from it. `next_id` may still be the stand-in.
+/// Fills a reserve. Taking an id from an empty one proves that the shard can lease, whereas the rest
+/// is optional. `next_id` may still be the stand-in.
 async fn fill(part: &Part<'_>, name: &SequenceName, mode: Option<Mode>) -> Result<(), Error> {
-    if !matches!(mode, Some(Mode::ReserveMs(_))) {
+    if mode.is_none() {
         return Ok(());
     }
     let name = literal(name);
     let query = format!(
         "SET LOCAL statement_timeout = '15s';
-         SELECT highwater.take_slowly({name}) FROM highwater.reserves({name}) WHERE ids_left = 0"
+         SELECT highwater.take_slowly({name}) FROM highwater.reserves({name})
+         WHERE ids_left = 0 AND reserve_seconds IS NOT NULL;
+         SELECT highwater.fill_reserve({name}, true, true) WHERE highwater.settings() ? {name}"
     );
     let attempt = async || part.survey.shard.execute(&query, End::Commit).await;
     for _ in 1..FILL_ATTEMPTS {

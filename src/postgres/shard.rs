@@ -18,6 +18,9 @@ use super::error::{Error, Finding};
 /// The number of shards that work concurrently. Several may share a server.
 const CONCURRENT_SHARDS: usize = 8;
 const OLDEST_VERSION: u32 = 150_000;
+/// The newest major release on which the tests have crashed a shard. `fingerprint_of` in
+/// highwater.sql relies on behavior that a later one may change.
+const NEWEST_TESTED_RELEASE: u32 = 18;
 
 /// Without row security, a query fails if a policy would hide stored ids.
 const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
@@ -59,6 +62,21 @@ pub(super) struct Setup {
     pub(super) server: Option<BTreeMap<String, String>>,
     /// The number of further relations that a dump could lock.
     pub(super) free_locks: i64,
+}
+
+impl Setup {
+    fn version_warning(&self) -> Option<Finding> {
+        let release = self.version / 10_000;
+        (release > NEWEST_TESTED_RELEASE).then(|| {
+            let what = format!(
+                "PostgreSQL {release} is untested, so a buffer may repeat ids after a crash of one \
+                 server process"
+            );
+            let hint = "upgrade Highwater, or set restart_after_crash = off and let a service \
+                manager restart PostgreSQL";
+            Finding::new(what, hint)
+        })
+    }
 }
 
 /// The end of a transaction that has not failed.
@@ -126,6 +144,11 @@ impl Shard {
             return Err(Finding::new(what, "use its primary").on(&shard).into());
         }
         Ok(shard)
+    }
+
+    /// Returns a warning if the server is newer than the tested releases.
+    pub(super) fn version_warning(&self) -> Option<Finding> {
+        Some(self.setup.version_warning()?.on(self))
     }
 
     /// Runs queries whose rows are JSON values, and commits nothing.
@@ -234,4 +257,23 @@ pub(super) async fn each<I, T>(
         }
     }
     Error::unless_empty(problems).map(|()| values)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_newer_major_release_gets_a_warning() {
+        let warning = |version| {
+            let setup = Setup {
+                version,
+                ..Setup::default()
+            };
+            setup.version_warning().map(|it| it.what)
+        };
+
+        assert_eq!(warning(180_099), None);
+        assert!(warning(190_000).unwrap().contains("PostgreSQL 19"));
+    }
 }

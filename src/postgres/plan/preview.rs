@@ -13,7 +13,7 @@ use crate::postgres::keys::{Source, Survey};
 use crate::postgres::selection::Selection;
 
 /// The number of sequences that a buffer adds to its database.
-const REGISTERS: i64 = 6;
+const REGISTERS: i64 = 7;
 
 /// The result of planning.
 #[derive(Debug, Serialize)]
@@ -70,7 +70,10 @@ impl Preview {
             shards: surveys.iter().map(|it| it.shard.to_string()).collect(),
             sequences: Vec::new(),
             skipped: skipped.collect(),
-            warnings: Vec::new(),
+            warnings: surveys
+                .iter()
+                .filter_map(|it| it.shard.version_warning())
+                .collect(),
         }
     }
 

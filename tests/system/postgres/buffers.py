@@ -9,13 +9,14 @@ import psycopg
 from nodes import Case, wait_until
 from orm_support import class_scope
 from postgres import Postgres
-from shards import ListeningCluster, take
+from shards import ListeningCluster, take, value
 
 PHOTOS = "CREATE TABLE photos (id bigserial PRIMARY KEY); GRANT ALL ON photos, photos_id_seq TO app"
 SEQUENCE = "photos_id_seq"
 BATCH = "INSERT INTO photos SELECT FROM generate_series(1, %s) RETURNING id"
 RESERVE = {"reserve_ms": 60_000}
 MAX_AGE = {"max_age_ms": 1_000}
+REGISTERS = ["counter", "last", "origin", "spare_first", "spare_last", "stamp", "ticket"]
 
 
 def connect(address):
@@ -126,6 +127,7 @@ class ConvertedShard(IdCase):
         self.pool = ThreadPoolExecutor(8)
         self.addCleanup(self.pool.shutdown)
         self.admin.execute("SELECT setval('highwater.node', 0), setval('highwater.failed_ms', 0)")
+        self.admin.execute("SELECT setval('highwater.unanswered_ms', 0)")
         self.skip_pause()
 
     def connect(self, user="app", database="postgres"):
@@ -150,6 +152,12 @@ class ConvertedShard(IdCase):
 
     def skip_to_review(self, name=None):
         self.admin.execute("SELECT highwater.set_review(%s, highwater.clock_ms() - 1)", [name or self.name])
+
+    def register(self, register):
+        return value(self.admin, f"SELECT highwater.register_name('{self.name}', '{register}')")
+
+    def is_blocked(self, connection):
+        return value(self.admin, f"SELECT cardinality(pg_blocking_pids({connection.info.backend_pid})) > 0")
 
     def skip_pause(self):
         """Ends the pause that follows a failed refill."""

@@ -46,6 +46,8 @@ postgres_tests! {
     shards_repeat_no_id_through_faults: "test_shards.Faults",
     buffers_work_as_documented: "test_buffer",
     copies_do_not_use_the_buffer_of_their_source: "test_copies.Copies",
+    restore_from_another_shard_supplies_no_id: "test_foreign_registers.Restores",
+    reserves_are_full_before_an_outage: "test_reserves.Reserves",
     reserve_covers_an_outage: "test_outages.OneNode",
     dump_of_converted_tables_gives_their_stored_ids: "test_converted_dump",
 
@@ -63,6 +65,10 @@ postgres_tests! {
 
     #[ignore = "tests load: run scripts/test-release"]
     buffers_repeat_no_id_through_copies_under_load: "test_copies.UnderLoad",
+    #[ignore = "tests load: run scripts/test-release"]
+    no_order_of_foreign_registers_repeats_an_id: "test_foreign_registers.EveryOrder",
+    #[ignore = "tests a large schema: run scripts/test-release"]
+    procedure_fills_many_reserves: "test_reserves.ManyReserves",
     #[ignore = "tests availability: run scripts/test-release"]
     buffers_survive_failed_nodes: "test_outages.ThreeNodes",
     #[ignore = "tests availability: run scripts/test-release"]

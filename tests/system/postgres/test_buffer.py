@@ -4,7 +4,7 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
-from buffers import MAX_AGE, PHOTOS, SEQUENCE, ConvertedShard, IdCase, Load, connect, insert, start_server
+from buffers import MAX_AGE, PHOTOS, REGISTERS, SEQUENCE, ConvertedShard, IdCase, Load, connect, insert, start_server
 from nodes import wait_until
 from orm_support import class_scope
 from postgres import programs, start_pgbouncer
@@ -172,8 +172,7 @@ class Buffers(ConvertedShard):
 
     def test_script_that_adjusts_every_sequence_empties_the_buffer(self):
         self.create()
-        registers = ["counter", "last", "spare_first", "spare_last", "origin", "stamp"]
-        names = [value(self.admin, f"SELECT highwater.register_name('{self.name}', '{each}')") for each in registers]
+        names = [self.register(each) for each in REGISTERS]
         self.take()
 
         for script in ["SELECT setval('{0}', last_value + 1000) FROM {0}", "ALTER SEQUENCE {0} RESTART"]:
@@ -182,17 +181,33 @@ class Buffers(ConvertedShard):
                 self.admin.execute(script.format(name))
             self.assertEqual(self.take(), [mark + 1], script)
 
-    def test_cached_counter_is_rejected_with_a_working_fix(self):
-        self.create()
-        ids = self.take()
-        counter = value(self.admin, f"SELECT highwater.register_name('{self.name}', 'counter')")
-        self.admin.execute(f"ALTER SEQUENCE {counter} CACHE 100")
+    def test_cached_registers_repeat_no_id(self):
+        self.create("--max-lease", 150)
+        for register in REGISTERS:
+            self.admin.execute(f"ALTER SEQUENCE {self.register(register)} CACHE 100")
 
-        with self.assertRaises(errors.ObjectNotInPrerequisiteState) as caught:
-            self.take()
+        self.assert_distinct([id for _ in range(20) for each in (self.app, self.admin) for id in take(each, self.name, 30)])
 
-        self.admin.execute(caught.exception.diag.message_primary.split("; run ")[1])
-        self.assert_ascending(ids + self.take())
+    def test_no_register_looks_almost_exhausted(self):
+        self.admin.execute("CREATE DATABASE many")
+        many = self.connect("postgres", "many")
+        many.execute(";".join(f"CREATE TABLE many_{number} (id bigserial)" for number in range(12)))
+
+        self.cluster.convert(self.shard.address(database="many"))
+
+        self.assertLess(value(many, "SELECT max(last_value::float8 / max_value) FROM pg_sequences"), 0.01)
+
+    def test_ids_write_little_wal_again_after_the_counter_was_out_of_step(self):
+        self.create("--start", 1_000)
+        self.take()
+        self.admin.execute(f"SELECT setval('{self.register('counter')}', 1)")
+        (id,) = self.take()
+        self.assertEqual(value(self.app, "SELECT lastval()"), id)
+        self.skip_to_review()
+        self.take()
+
+        explain = f"EXPLAIN (ANALYZE, WAL, FORMAT JSON) SELECT highwater.next_id('{self.name}') FROM generate_series(1, 100)"
+        self.assertLess(value(self.app, explain)[0]["Plan"]["WAL Records"], 20)
 
     def test_range_from_a_cluster_that_lost_grants_is_rejected(self):
         self.create("--start", 1_000_000)
@@ -243,9 +258,6 @@ class Interruptions(ConvertedShard):
                 RETURN setval(highwater.register(sequence_name, register), value);
             END $$""")
 
-    def is_blocked(self, pid):
-        return value(self.admin, f"SELECT cardinality(pg_blocking_pids({pid})) > 0")
-
     def test_cancel_before_any_write_only_loses_ids(self):
         self.create("--max-lease", 3)
         self.admin.execute("CREATE SEQUENCE stores_left INCREMENT -1 MAXVALUE 1000")
@@ -280,11 +292,39 @@ class Interruptions(ConvertedShard):
         with self.admin.transaction():
             self.admin.execute("SELECT pg_advisory_xact_lock(1)")
             first = self.pool.submit(self.take)
-            wait_until(lambda: self.is_blocked(self.app.info.backend_pid))
+            wait_until(lambda: self.is_blocked(self.app))
             second = self.pool.submit(take, other, self.name)
-            wait_until(lambda: second.done() or self.is_blocked(other.info.backend_pid))
+            wait_until(lambda: second.done() or self.is_blocked(other))
 
         self.assert_distinct(first.result() + second.result())
+
+    def test_caller_reads_the_range_before_it_takes_a_ticket(self):
+        self.create()
+        self.take()
+        ticket = f"SELECT last_value FROM {self.register('ticket')}"
+        before = value(self.admin, ticket)
+
+        with self.admin.transaction(force_rollback=True):
+            self.admin.execute(f"ALTER SEQUENCE {self.register('last')} NO CYCLE")
+            caller = self.pool.submit(self.take)
+            wait_until(lambda: self.is_blocked(self.app))
+            self.assertEqual(value(self.admin, ticket), before)
+
+        self.assertEqual(caller.result(), [2])
+
+    def test_caller_with_an_old_range_drops_a_later_ticket_even_if_their_seals_are_equal(self):
+        self.create("--max-lease", 10)
+        self.addCleanup(self.shard.run, value(self.admin, "SELECT pg_get_functiondef('highwater.seal'::regproc)"))
+        self.admin.execute("""CREATE OR REPLACE FUNCTION highwater.seal(fingerprint bigint, id bigint, increment bigint)
+            RETURNS bigint RETURN (-1::bigint << 40) - 1""")
+        self.take(12)
+        ticket, counter, stamp = map(self.register, ["ticket", "counter", "stamp"])
+
+        id = value(
+            self.app, f"SELECT highwater.take('{self.name}', '{ticket}', '{counter}', 1, 10, last_value) FROM {stamp}"
+        )
+
+        self.assertGreater(id, 12)
 
 
 class Roles(ConvertedShard):
@@ -303,7 +343,9 @@ class Roles(ConvertedShard):
         for statement in [
             f"SELECT highwater.next_id('{self.name}')",
             f"SELECT highwater.take_from_buffer('{self.name}', true)",
-            f"SELECT highwater.store('{self.name}', 'counter', 0)",
+            f"SELECT highwater.store('{self.name}', 'ticket', 0)",
+            f"SELECT highwater.refill_at_low_water('{self.name}', true)",
+            "CALL highwater.fill_reserves()",
             "CALL highwater.discard()",
         ]:
             with self.assertRaises((errors.InsufficientPrivilege, errors.CheckViolation), msg=statement):
@@ -448,7 +490,7 @@ class Upgrade(IdCase):
             load.wait_for_ids(2_000)
         self.ids += insert(self.admin)
         self.assertGreater(value(self.admin, "SELECT ids_left FROM highwater.reserves()"), 0)
-        self.assertEqual(value(self.admin, f"SELECT highwater.load('{SEQUENCE}', 'counter')"), self.ids[-1])
+        self.assertEqual(value(self.admin, f"SELECT latest_id FROM highwater.read_buffer('{SEQUENCE}')"), self.ids[-1])
 
         self.admin.execute("CALL highwater.inline_next_id()")
 

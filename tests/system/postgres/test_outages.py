@@ -12,6 +12,9 @@ from nodes import PATIENCE, wait_until
 from psycopg import errors
 from shards import take, value
 
+# A review after a few hundred ids then asks for far more ids than the buffer has.
+LONG_RESERVE = {"reserve_ms": 3_600_000}
+
 
 class Proxy(socketserver.ThreadingTCPServer):
     """Forwards connections to a listener, and can hold back the responses to refills."""
@@ -114,6 +117,62 @@ class OneNode(ConvertedShard):
 
         self.assert_distinct(ids + dialer.result())
 
+    def test_refill_waits_for_that_of_another_table(self):
+        self.create(mode=LONG_RESERVE)
+        self.take(500)
+        first = self.name
+        self.name = "second"
+        self.create(mode=LONG_RESERVE)
+        self.take(500)
+        proxy = self.use_proxy()
+        left = self.ids_left()
+
+        with proxy.holding_responses():
+            self.skip_to_review(first)
+            self.skip_to_review()
+            dialer = self.pool.submit(take, self.connect(), first)
+            wait_until(lambda: proxy.refills)
+            second = self.pool.submit(self.take)
+            waits = f"SELECT wait_event = 'PgSleep' FROM pg_stat_activity WHERE pid = {self.app.info.backend_pid}"
+            wait_until(lambda: second.done() or value(self.admin, waits))
+        dialer.result()
+        second.result()
+
+        self.assertGreater(self.ids_left(), left)
+
+    def test_next_insert_repeats_a_refill_that_lost_its_lock(self):
+        self.create(mode=LONG_RESERVE)
+        self.take(500)
+        left = self.ids_left()
+        self.app.execute("SET statement_timeout = '2s'")
+
+        with self.admin.transaction():
+            self.admin.execute("SELECT pg_advisory_xact_lock(hashtextextended('highwater refill', 0))")
+            self.skip_to_review()
+            self.take()
+        self.assertEqual(self.ids_left(), left - 1)
+        self.take()
+
+        self.assertGreater(self.ids_left(), left)
+
+    def test_node_that_held_up_a_terminated_session_is_left(self):
+        self.create()
+        frozen = Proxy(self, self.cluster.ports[0])
+        self.addCleanup(self.shard.run, "ALTER SERVER highwater OPTIONS (SET host '127.0.0.1')")
+        self.shard.run("ALTER SERVER highwater OPTIONS (SET host '127.0.0.1,127.0.0.1')")
+        self.use_ports([frozen.port, *self.cluster.ports])
+
+        with frozen.holding_responses():
+            dialer = self.pool.submit(self.take)
+            wait_until(lambda: frozen.refills)
+            self.admin.execute("SELECT pg_terminate_backend(%s)", [self.app.info.backend_pid])
+            self.assertRaises(errors.AdminShutdown, dialer.result)
+            self.admin.execute("SELECT pg_sleep(2)")  # The time after which an attempt has stalled.
+
+            self.take_on_new_connection()
+
+            self.assertEqual(frozen.refills, 1)
+
     def test_refill_of_a_reserve_ends_before_the_statement_timeout(self):
         self.create()
         self.take(500)
@@ -147,7 +206,7 @@ class OneNode(ConvertedShard):
             wait_until(lambda: proxy.refills)
             self.cluster.cli("sequence", "advance", self.name, 1_000_000)
             self.admin.execute("CALL highwater.discard()")
-            self.admin.execute("SELECT highwater.review(%s)", [self.name])
+            self.admin.execute("SELECT highwater.review(%s, false)", [self.name])
 
         self.assertGreater(dialer.result()[0], 1_000_000)
 

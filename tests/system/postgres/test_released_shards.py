@@ -10,6 +10,7 @@ import itertools
 import json
 import socket
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 from buffers import BATCH, IdCase, Load, insert
@@ -185,6 +186,26 @@ class ReleasedShards(IdCase):
 
         self.assert_distinct(seen)
         self.assertLessEqual(max(seen), self.marks()["photos_id_seq"])
+
+    def test_statement_that_waits_in_the_released_functions_finishes_after_the_upgrade(self):
+        shard = self.clone_shard(self.originals[0])
+        lock = "SELECT highwater.lock_buffer('photos_id_seq')"
+        waiters = "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted"
+        ids = shard.insert("photos")
+
+        with ThreadPoolExecutor() as pool, shard.connect() as holder:
+            with holder.transaction():
+                holder.execute(lock)
+                old = pool.submit(shard.insert, "photos", 20_000)
+                wait_until(lambda: shard.run(waiters))
+                self.run_script(shard)
+                # This gives the buffer a range of the new kind before the old function continues.
+                ids += take(holder, "photos_id_seq", 10)
+            ids += shard.insert("photos", 3_000) + old.result()
+
+        self.assert_distinct(ids)
+        self.assertLessEqual(max(ids), self.marks()["photos_id_seq"])
+        self.assertGreater(min(ids), self.released_marks["photos_id_seq"])
 
     def test_connections_share_a_buffer_and_keep_lastval(self):
         for name, shard in self.shards.items():

@@ -318,6 +318,14 @@ class Scripts(Server):
 
                 self.assertEqual(take(app, database.name), [500])
 
+    def test_plan_is_dropped_with_the_switch_routines_in_a_database_without_the_function(self):
+        database = Database(self, ROOT)
+        database.psql("-f", "plan.sql", "-f", "switch.sql")
+
+        database.psql("-c", "CALL highwater.drop_plan()")
+
+        self.assertIsNone(value(database.admin, "SELECT to_regnamespace('highwater')"))
+
     def test_failed_installation_changes_nothing(self):
         def check(database):
             self.assert_script_fails(database.try_install("invalid"), "08001")
