@@ -22,13 +22,13 @@ LANGUAGE sql STABLE AS $$
     WHERE (classid, refclassid, refobjid) = ('pg_attrdef'::regclass, 'pg_proc'::regclass, to_regprocedure('highwater.next_id(text)'))
 $$;
 
--- Returns whether a column's local sequence starts above this database's latest lease and latest id. No
+-- Returns whether a column's local sequence starts above this database's latest id, or its first lease. No
 -- old model has such a sequence, so it marks a deliberate return to local sequences.
 CREATE OR REPLACE FUNCTION highwater.continues_locally(relation oid, number smallint, sequence_name text) RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     -- A discard leaves these registers in place.
-    leased_id CONSTANT bigint := greatest(highwater.load(sequence_name, 'spare_first'), highwater.load(sequence_name, 'counter'));
+    leased_id CONSTANT bigint := coalesce(nullif(highwater.load(sequence_name, 'counter'), -1), highwater.load(sequence_name, 'spare_first'));
 BEGIN
     RETURN leased_id > 0 AND EXISTS (
         SELECT FROM pg_attrdef d

@@ -359,7 +359,8 @@ END $$;
 -- * Upgrades. A running function of release 0.7.0 takes the ids from `counter` up to `last`, so `last`
 --   is negative. It can also take the first id of the spare range, which it then removes.
 --
--- The hashes are negative too, so that no register looks like an almost exhausted sequence.
+-- Seals are negative and stamps are below 2^62, so that no register looks like an almost exhausted
+-- sequence. A negative stamp would overflow in release 0.7.0.
 
 -- Returns the name of a register. A sequence's name can be longer than an identifier.
 CREATE OR REPLACE FUNCTION highwater.register_name(sequence_name text, register text) RETURNS text
@@ -375,7 +376,7 @@ RETURN coalesce(pg_sequence_last_value(highwater.register(sequence_name, registe
 CREATE OR REPLACE FUNCTION highwater.store(sequence_name text, register text, value bigint) RETURNS bigint
 RETURN setval(highwater.register(sequence_name, register), value);
 
--- Returns a negative number that differs in every copy of a buffer:
+-- Returns 62 bits that differ in every copy of a buffer:
 --
 -- * The ticket's path has the numbers of its database and its file. It differs after TEMPLATE, and
 --   after the restore of a dump into the same server, even under the same name.
@@ -384,7 +385,7 @@ RETURN setval(highwater.register(sequence_name, register), value);
 --   change the server's start. PostgreSQL does not promise that, so src/postgres/shard.rs has the newest
 --   release that the tests have crashed.
 CREATE OR REPLACE FUNCTION highwater.fingerprint_of(ticket regclass) RETURNS bigint
-RETURN -9223372036854775808 | hashtextextended(pg_relation_filepath(ticket) COLLATE "C",
+RETURN 4611686018427387903 & hashtextextended(pg_relation_filepath(ticket) COLLATE "C",
     interval_hash_extended(pg_postmaster_start_time() - '2000-01-01Z',
         interval_hash_extended(pg_stat_get_bgwriter_stat_reset_time() - '2000-01-01Z', 0)));
 
@@ -396,9 +397,9 @@ CREATE OR REPLACE FUNCTION highwater.range_ids_max() RETURNS bigint IMMUTABLE RE
 CREATE OR REPLACE FUNCTION highwater.seal(fingerprint bigint, id bigint, increment bigint) RETURNS bigint IMMUTABLE
 RETURN -9223372032559808513 | hashint8extended(id, hashint8extended(increment, fingerprint)); -- 0x80000000FFFFFFFF
 
--- A stamp has the Unix time of the next review in milliseconds, followed by 21 bits for the low-water
+-- A stamp has the Unix time of the next review in milliseconds, followed by 20 bits for the low-water
 -- level. An insert that leaves fewer ids than that in the current range starts a refill.
-CREATE OR REPLACE FUNCTION highwater.low_water_bits() RETURNS integer IMMUTABLE RETURN 21;
+CREATE OR REPLACE FUNCTION highwater.low_water_bits() RETURNS integer IMMUTABLE RETURN 20;
 CREATE OR REPLACE FUNCTION highwater.low_water_max() RETURNS bigint IMMUTABLE RETURN (1 << highwater.low_water_bits()) - 1;
 
 -- Returns the stamp without the fingerprint. In a copy, this is a random number.
@@ -415,7 +416,7 @@ RETURN highwater.write_stamp(sequence_name, review_ms, 0);
 -- Returns whether a stamp's review is in the future, by less than 2^22 ms. That is about 70 minutes,
 -- and longer than any maximum age.
 CREATE OR REPLACE FUNCTION highwater.is_before_review(stamp bigint) RETURNS boolean
-RETURN ((stamp >> 21) - highwater.clock_ms()) >> 22 = 0; -- 21 is low_water_bits.
+RETURN ((stamp >> 20) - highwater.clock_ms()) >> 22 = 0; -- 20 is low_water_bits.
 
 -- Returns an object that has {"reserve_ms": N} or {"max_age_ms": N} for each sequence with a buffer.
 -- Unlike a table, a function is in no publication, in every schema dump, and visible to old snapshots.
@@ -558,12 +559,9 @@ END $$;
 CREATE OR REPLACE FUNCTION highwater.lock_buffer(sequence_name text) RETURNS void SET lock_timeout = 0
 RETURN pg_advisory_xact_lock(hashtextextended('highwater buffer ' || sequence_name, 0));
 
--- Returns the number of ids that a buffer should have.
-CREATE OR REPLACE FUNCTION highwater.target_ids(sequence_name text, b highwater.buffer) RETURNS bigint
+-- Returns the number of ids that a buffer needs for its inserts.
+CREATE OR REPLACE FUNCTION highwater.demand_ids(b highwater.buffer) RETURNS bigint
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    floor_ids CONSTANT bigint := coalesce((highwater.floors() ->> sequence_name)::bigint, highwater.default_floor_ids());
-    low_water CONSTANT bigint := highwater.read_stamp(sequence_name) & highwater.low_water_max();
 BEGIN
     IF b.max_age_ms IS NOT NULL THEN
         -- A range is as large as the database can use before it expires, but grows gradually.
@@ -571,12 +569,17 @@ BEGIN
     END IF;
     IF b.is_due THEN
         -- The reserve must still be complete at the next review, also if the demand rises by 10%.
-        RETURN greatest(1.1 * b.ids_per_ms * (b.reserve_ms + highwater.review_period_ms()), floor_ids);
+        RETURN greatest(1.1 * b.ids_per_ms * (b.reserve_ms + highwater.review_period_ms()), highwater.default_floor_ids());
     END IF;
-    -- A short burst is not a rate, so the buffer grows only with the ids that were used. The low-water
-    -- level preserves the target of the latest review.
-    RETURN greatest(2 * b.used_ids, floor_ids, CASE WHEN low_water > 0 THEN low_water + b.spare_ids END);
+    -- A short burst is not a rate, so the buffer grows only with the ids that were used.
+    RETURN greatest(2 * b.used_ids, highwater.default_floor_ids());
 END $$;
+
+-- Returns the number of ids that a buffer should have. Until the next review, the low-water level preserves it.
+CREATE OR REPLACE FUNCTION highwater.target_ids(sequence_name text, b highwater.buffer) RETURNS bigint
+RETURN greatest(highwater.demand_ids(b),
+    CASE WHEN (b).reserve_ms IS NOT NULL THEN (highwater.floors() ->> sequence_name)::bigint END,
+    CASE WHEN NOT (b).is_due THEN nullif(highwater.read_stamp(sequence_name) & highwater.low_water_max(), 0) + (b).spare_ids END);
 
 -- Brings a buffer up to date under its lock. With `takes_id`, it also returns an id unless the buffer is
 -- empty. Returns the state that it leaves, and the number of ids that the buffer should have.
@@ -752,8 +755,9 @@ BEGIN
 END $$;
 
 -- Leases between `fewest` and `most` ids over an open link. Returns null if `fewest` do not fit.
+-- All tables share the token's quota, so a lease that exceeds it falls back to the `needed` ids.
 CREATE OR REPLACE FUNCTION highwater.request_refill(
-    link text, sequence_name text, fewest bigint, most bigint, is_optional boolean, deadline_ms bigint)
+    link text, sequence_name text, fewest bigint, needed bigint, most bigint, is_optional boolean, deadline_ms bigint)
 RETURNS highwater.id_range
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
@@ -774,7 +778,7 @@ BEGIN
                 is_old_node := true;
                 most := least(most, old_node_size);
             ELSIF most > 1 AND highwater.is_too_large(SQLSTATE) THEN
-                most := most / 2;
+                most := least(most / 2, CASE WHEN SQLSTATE = '53400' THEN needed END);
             ELSE
                 RAISE;
             END IF;
@@ -861,8 +865,8 @@ BEGIN
         ignored := highwater.close_link(link);
         ignored := highwater.open_link(link, addresses[node % cardinality(addresses) + 1]);
         -- The new range replaces the spare one, so it must be clearly larger.
-        granted := highwater.request_refill(link, sequence_name,
-            highwater.with_headroom(b.spare_ids) + 1, highwater.with_headroom(target), is_optional, deadline_ms);
+        granted := highwater.request_refill(link, sequence_name, highwater.with_headroom(b.spare_ids) + 1,
+            highwater.with_headroom(highwater.demand_ids(b)), highwater.with_headroom(target), is_optional, deadline_ms);
         ignored := highwater.close_link(link);
         PERFORM setval('highwater.node', node), setval('highwater.unanswered_ms', 0),
             setval('highwater.failed_ms', 0), setval('highwater.gave_up_ms', 0);
@@ -1028,9 +1032,8 @@ BEGIN
 
         EXIT WHEN highwater.age_ms('highwater.gave_up_ms') < pause_ms;
         waited_ms := highwater.clock_ms() - begun_ms;
-        -- Only an optional lease leaves a part of the token's quota to other tables, so that fills a reserve.
-        needed_ids := CASE WHEN b.reserve_ms IS NULL THEN taken.target
-            ELSE least(target, greatest(2 * b.used_ids, highwater.default_floor_ids())) END;
+        -- Only an optional lease leaves a part of the token's quota to other tables, so a large floor comes later.
+        needed_ids := CASE WHEN b.reserve_ms IS NULL THEN taken.target ELSE highwater.demand_ids(b) END;
         CONTINUE WHEN highwater.refill(sequence_name, b, needed_ids, false, waited_ms);
         EXIT WHEN highwater.is_outage() AND greatest(highwater.age_ms('highwater.dialed_ms'), waited_ms) > outage_wait_ms;
         PERFORM pg_sleep(least(1 + waited_ms / 4, 50) / 1000.0);
@@ -1104,7 +1107,7 @@ BEGIN
 END $$;
 
 -- The next 2 functions are the steps of highwater.take. Each call in them would slow the first insert of
--- a connection by about 0.1 ms, so they spell out range_ids_max, 4294967295, and low_water_max, 2097151.
+-- a connection by about 0.1 ms, so they spell out range_ids_max, 4294967295, and low_water_max, 1048575.
 
 -- Takes a ticket if the role may lease and no review is due. If the ticket is valid, the result is the
 -- number of ids that the range has after it.
@@ -1120,9 +1123,9 @@ RETURNS bigint
 RETURN CASE
     WHEN (ids_after BETWEEN 0 AND 4294967295) IS NOT TRUE THEN highwater.take_slowly(sequence_name)
     WHEN nextval(counter) > last_id THEN highwater.take_slowly(sequence_name)
-    WHEN currval(counter) = last_id - ids_after * increment AND ids_after >= (stamp # fingerprint) & 2097151
+    WHEN currval(counter) = last_id - ids_after * increment AND ids_after >= (stamp # fingerprint) & 1048575
         THEN last_id - ids_after * increment
-    ELSE highwater.return_slowly(sequence_name, last_id - ids_after * increment, ids_after < (stamp # fingerprint) & 2097151)
+    ELSE highwater.return_slowly(sequence_name, last_id - ids_after * increment, ids_after < (stamp # fingerprint) & 1048575)
 END;
 
 -- Returns an id from a buffer, normally without its lock. PostgreSQL does not define the order of the
@@ -1195,6 +1198,11 @@ DECLARE
     failures integer := 0;
 BEGIN
     PERFORM highwater.require_usage();
+    -- The script of release 0.7.0 leaves this procedure in place, but replaces functions that it calls.
+    IF pg_catalog.strpos(pg_catalog.pg_get_functiondef('highwater.set_review'::pg_catalog.regproc), 'write_stamp') OPERATOR(pg_catalog.=) 0 THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'an earlier release has replaced the routines in the schema highwater',
+            HINT = 'Run highwater postgres convert of the latest release.';
+    END IF;
     FOR name, begins_transaction IN
         SELECT key, pg_catalog.mod(number, buffers_per_transaction) OPERATOR(pg_catalog.=) 0
         FROM pg_catalog.jsonb_object_keys(highwater.settings()) WITH ORDINALITY AS buffers (key, number)
@@ -1253,6 +1261,25 @@ CREATE OR REPLACE PROCEDURE highwater.test_connection() LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM highwater.query_value('highwater', 'SELECT 1');
 END $$;
+
+-- Gives the current role's routines and sequences to the role that refills the buffers. A superuser may
+-- upgrade what another role has installed, and that role must be able to write the new sequences.
+CREATE OR REPLACE PROCEDURE highwater.match_owners() LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    installer CONSTANT regrole := (SELECT proowner FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc);
+    object text;
+BEGIN
+    FOR object IN
+        SELECT name FROM (
+            SELECT 'ROUTINE ' || oid::regprocedure, proowner FROM pg_proc WHERE pronamespace = 'highwater'::regnamespace
+            UNION ALL
+            SELECT 'SEQUENCE ' || oid::regclass, relowner FROM pg_class WHERE relnamespace = 'highwater'::regnamespace AND relkind = 'S'
+        ) AS objects (name, owner) WHERE owner = quote_ident(current_user)::regrole AND owner <> installer
+    LOOP
+        EXECUTE format('ALTER %s OWNER TO %s', object, installer);
+    END LOOP;
+END $$;
+CALL highwater.match_owners();
 
 -- Only the foreign server's privileges and the user mappings decide who can lease. The database may
 -- withhold these privileges by default, and pg_dump needs SELECT.

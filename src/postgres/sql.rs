@@ -34,6 +34,7 @@ pub(super) fn install() -> String {
          CREATE OR REPLACE FUNCTION highwater.keys(oid[]) RETURNS SETOF jsonb
          LANGUAGE sql STABLE SET search_path FROM CURRENT SET jit = off AS {keys};
          {guard}
+         CALL highwater.match_owners();
          GRANT EXECUTE ON ALL ROUTINES IN SCHEMA highwater TO PUBLIC;"
     )
 }

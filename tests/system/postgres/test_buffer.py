@@ -195,7 +195,7 @@ class Buffers(ConvertedShard):
 
         self.cluster.convert(self.shard.address(database="many"))
 
-        self.assertLess(value(many, "SELECT max(last_value::float8 / max_value) FROM pg_sequences"), 0.01)
+        self.assertLess(value(many, "SELECT max(last_value::float8 / max_value) FROM pg_sequences"), 0.51)
 
     def test_ids_write_little_wal_again_after_the_counter_was_out_of_step(self):
         self.create("--start", 1_000)

@@ -207,6 +207,17 @@ class ReleasedShards(IdCase):
         self.assertLessEqual(max(ids), self.marks()["photos_id_seq"])
         self.assertGreater(min(ids), self.released_marks["photos_id_seq"])
 
+    def test_superuser_upgrades_the_routines_of_another_role(self):
+        shard = self.clone_shard(self.originals[0])
+        objects = """SELECT 'ROUTINE ' || oid::regprocedure FROM pg_proc WHERE pronamespace = 'highwater'::regnamespace
+            UNION ALL SELECT 'SEQUENCE highwater.' || sequencename FROM pg_sequences WHERE schemaname = 'highwater'"""
+        changes = [f"ALTER {each} OWNER TO migrator" for each in [*shard.run(objects), "SERVER highwater"]]
+        shard.run(";".join(changes), "postgres")
+
+        self.run_script(shard)
+
+        self.assert_distinct(shard.insert("photos", 3_000))
+
     def test_connections_share_a_buffer_and_keep_lastval(self):
         for name, shard in self.shards.items():
             with self.subTest(name), shard.connect() as first, shard.connect() as second:

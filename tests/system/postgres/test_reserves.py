@@ -5,6 +5,7 @@ from conversion import Conversion, Database
 from psycopg import errors
 from shard_pages import GUIDE, span
 from shards import value
+from tools import ROOT
 
 FILL = span(GUIDE, "CALL highwater.fill_reserves")
 MINUTE = 60
@@ -106,6 +107,28 @@ class Reserves(Conversion):
         self.stop_cluster()
         with self.assertRaisesRegex(errors.SystemError, "(?s)could not fill 3 of the reserves.*Connection refused"):
             shard.run(FILL)
+
+    def test_tables_share_a_quota_that_is_too_small_for_their_floors(self):
+        shard = self.shard(";".join(f"CREATE TABLE photos_{number} (id bigserial)" for number in range(9)))
+        self.convert(shard)
+        token = self.cluster.token("slow", "--scope", "lease:*", "--ids-per-second", 1_000)
+        shard.run(f"ALTER USER MAPPING FOR PUBLIC SERVER highwater OPTIONS (SET password '{token}')", "postgres")
+        shard.run("CALL highwater.discard()", "postgres")
+
+        shard.run(FILL)
+
+        self.assertGreaterEqual(shard.value("SELECT min(ids_left) FROM highwater.reserves()"), 1_000)
+
+    def test_release_0_7_0_takes_ids_after_this_one_and_the_procedure_then_changes_nothing(self):
+        tables = [f"photos_{number}" for number in range(15)]
+        shard = Database(self, ";".join(f"CREATE TABLE {table} (id serial)" for table in tables))
+        self.convert(shard)
+
+        shard.run((ROOT / "tests/compat/0.7.0/sql/clients/postgres/highwater.sql").read_text(), "postgres")
+
+        ids = [shard.insert(table) for table in tables]
+        self.assertRaises(errors.ObjectNotInPrerequisiteState, shard.run, FILL)
+        self.assertEqual([shard.insert(table) - 1 for table in tables], ids)
 
     def test_scheduled_procedure_covers_an_outage_for_each_pattern_of_inserts(self):
         # Each table has its ids in each minute before the outage, and its ids in the outage.

@@ -243,7 +243,7 @@ class Recipes(Pages):
         self.convert()
         for dump, afterwards in [
             ("pg_dump --data-only", "highwater postgres discard shard1"),
-            (span(REFERENCE, "pg_dump --data-only"), "true"),
+            (f"pg_dump --data-only {span(REFERENCE, '--exclude-schema')}", "true"),
         ]:
             with self.subTest(dump):
                 self.shell(f"{dump} shard1 > rows.sql")
