@@ -12,10 +12,10 @@ use tokio_postgres::error::SqlState;
 
 use super::buffer::{Buffer, Mode};
 use super::error::{Error, Finding};
-use super::findings::{self, CONVERT_HINT};
 use super::keys::{Key, Source, Survey};
 use super::link::Probe;
 use super::roles::Tables;
+use super::rules::{self, CONVERT_HINT};
 use super::selection::Selection;
 use super::shard::{End, Transaction, each};
 use super::{positions, sql};
@@ -82,7 +82,7 @@ pub(crate) async fn run(
     let mut report = Report {
         cluster,
         shards: surveys.iter().map(ShardReport::of).collect(),
-        problems: findings::disagreements(surveys, selection),
+        problems: rules::disagreements(surveys, selection),
         warnings: split_tables(surveys, selection),
     };
     for inspection in inspections {
@@ -97,7 +97,7 @@ pub(crate) async fn run(
             .extend(empty_reserves(used).map(|it| it.on(shard)));
         for (name, (keys, stored_id)) in &inspection.sequences {
             let found = existing.get(name);
-            let checked = findings::require_covered(name, found, *stored_id)
+            let checked = rules::require_covered(name, found, *stored_id)
                 .and_then(|()| require_usable(name, found, keys, buffers.get(name.as_str())));
             report.problems.extend(checked.err().map(|it| it.on(shard)));
         }
@@ -117,7 +117,7 @@ impl<'a> Inspection<'a> {
             match &key.source {
                 // The cluster has not granted a stand-in's ids, so they do not show that it has lost any.
                 Source::Highwater { .. } if survey.shard.setup.has_stand_in => {}
-                Source::Highwater { sequence } => match findings::sequence_name(key, sequence) {
+                Source::Highwater { sequence } => match rules::sequence_name(key, sequence) {
                     Ok(name) => sequences.entry(name).or_default().0.push(key),
                     Err(problem) => problems.push(problem),
                 },
@@ -260,7 +260,7 @@ fn require_usable(
             CONVERT_HINT,
         ));
     };
-    findings::require_active(found)?;
+    rules::require_active(found)?;
     let is_exhausted = |key: &&&Key| found.next.is_none_or(|next| value(next) > key.max_value);
     if let Some(key) = keys.iter().find(is_exhausted) {
         let what = format!("the sequence {name} has no ids left for {key}");

@@ -19,6 +19,7 @@
 //! call the stand-in.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use highwater_client::{Client, Run};
 use highwater_common::sequence::SequenceName;
@@ -38,6 +39,8 @@ use crate::import::existing::value;
 
 /// The number of times that a shard tries to fill a buffer. Each attempt uses the next node.
 const FILL_ATTEMPTS: usize = 3;
+/// The time for one attempt, which covers an election.
+const FILL_WAIT: Duration = Duration::from_secs(15);
 
 /// An event for the operator.
 #[derive(Debug)]
@@ -309,8 +312,9 @@ async fn fill(part: &Part<'_>, name: &SequenceName, mode: Option<Mode>) -> Resul
         return Ok(());
     }
     let name = literal(name);
+    let timeout = sql::statement_timeout(FILL_WAIT);
     let query = format!(
-        "SET LOCAL statement_timeout = '15s';
+        "{timeout};
          SELECT highwater.take_slowly({name}) FROM highwater.reserves({name})
          WHERE ids_left = 0 AND reserve_seconds IS NOT NULL;
          SELECT highwater.fill_reserve({name}, true, true) WHERE highwater.settings() ? {name}"

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::str::FromStr;
+use std::time::Duration;
 
 use highwater_client::Client;
 use highwater_common::secrets::TokenSecret;
@@ -14,12 +15,14 @@ use tokio::sync::OnceCell;
 use super::error::{Error, Finding};
 use super::keys::Survey;
 use super::shard::Transaction;
-use super::sql::{array, literal};
+use super::sql::{array, literal, statement_timeout};
 
 const SECTION: &str = "docs/reference/shards.md#the-link-to-the-cluster";
 const DEFAULT_PORT: u16 = 5432;
 /// The number of sequences per probe, so that a distant node responds within the probe's timeout.
 const PROBED_SEQUENCES: usize = 20;
+/// The time after which a probe takes a node for frozen.
+const PROBE_WAIT: Duration = Duration::from_secs(10);
 
 /// A lost node takes up to 2 seconds on an open link, and 1.5 on a new one. Together they stay below
 /// a `statement_timeout` of 5 seconds.
@@ -219,8 +222,8 @@ async fn probe_node(
     sequences: &[&str],
 ) -> Result<Result<String, String>, Error> {
     let query = format!(
-        "SAVEPOINT probe; SET LOCAL statement_timeout = '10s';
-         SELECT to_json(highwater.probe_node({node}, {}, true))",
+        "SAVEPOINT probe; {}; SELECT to_json(highwater.probe_node({node}, {}, true))",
+        statement_timeout(PROBE_WAIT),
         array(sequences)
     );
     let result = match transaction.read::<String>(&query).await {

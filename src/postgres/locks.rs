@@ -11,7 +11,10 @@ use tokio_postgres::error::SqlState;
 use super::error::{Error, Finding};
 use super::keys::Key;
 use super::shard::{End, Shard};
+use super::sql;
 
+/// This is longer than PostgreSQL takes to cancel an autovacuum that blocks a lock.
+const AUTOVACUUM_WAIT: Duration = Duration::from_secs(5);
 const FIRST_WAIT: Duration = Duration::from_millis(50);
 /// The time for all attempts, as a multiple of the longest wait.
 const PATIENCE_FACTOR: u32 = 30;
@@ -64,8 +67,9 @@ impl Ddl<'_> {
         let tables = tables.join(", ");
         // The first lock blocks no query, and waits long enough for autovacuum to yield. The second
         // has one timeout for all tables, so a deadlock ends here before a writer detects it.
+        let autovacuum_timeout = sql::lock_timeout(AUTOVACUUM_WAIT);
         format!(
-            "SET LOCAL lock_timeout = '5s'; LOCK {tables} IN SHARE UPDATE EXCLUSIVE MODE;
+            "{autovacuum_timeout}; LOCK {tables} IN SHARE UPDATE EXCLUSIVE MODE;
              SET LOCAL lock_timeout = 0; SET LOCAL statement_timeout = {wait_ms}; LOCK {tables};
              SET LOCAL statement_timeout = 0; {statement}"
         )

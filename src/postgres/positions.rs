@@ -4,7 +4,7 @@ use tokio_postgres::error::SqlState;
 
 use super::error::{Error, Finding};
 use super::keys::{Key, LocalSequence};
-use super::limits::Counter;
+use super::margin::Counter;
 use super::shard::Shard;
 use super::sql::{identifier, literal};
 

@@ -1,11 +1,15 @@
 //! Grants and checks the privileges of the roles that insert into converted tables.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::error::{Error, Finding};
 use super::keys::Key;
 use super::shard::{Shard, Transaction};
-use super::sql::{array, literal};
+use super::sql::{array, literal, statement_timeout};
+
+/// The time for testing all roles of a shard, each of which may connect to a node.
+const ALL_ROLES_WAIT: Duration = Duration::from_secs(300);
 
 /// The tables of one shard that lease ids, each with the name of its sequence.
 #[derive(Debug, Default)]
@@ -36,8 +40,9 @@ impl<'a> Tables<'a> {
 
     /// Fails if a role could not lease. It takes no id.
     pub(super) async fn verify(&self, transaction: Transaction<'_>) -> Result<(), Error> {
+        let timeout = statement_timeout(ALL_ROLES_WAIT);
         let query = format!(
-            "SET LOCAL statement_timeout = '5min';
+            "{timeout};
              SELECT jsonb_build_array(problem, hint) FROM highwater.role_problems({}, NULL) UNION
              SELECT jsonb_build_array(problem, hint) FROM highwater.role_problems({}, {})",
             relations(&self.buffered),
@@ -50,8 +55,9 @@ impl<'a> Tables<'a> {
     /// Takes one id of a buffered sequence as each role that inserts into a buffered table.
     pub(super) async fn take_as_each_role(&self, shard: &Shard, name: &str) -> Result<(), Error> {
         let take = literal(format!("SELECT highwater.next_id({})", literal(name)));
+        let timeout = statement_timeout(ALL_ROLES_WAIT);
         let query = format!(
-            "SET LOCAL statement_timeout = '5min';
+            "{timeout};
              SELECT json_build_array(format('role %s cannot take an id: %s', role, error),
                 'correct that, and run the command again')
              FROM highwater.inserting_roles({}) AS role, highwater.error_as(role, {take}) AS error

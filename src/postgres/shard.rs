@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
 use serde::Deserialize;
@@ -14,6 +15,7 @@ use tokio_postgres::types::Type;
 
 use super::connection::Address;
 use super::error::{Error, Finding};
+use super::sql;
 
 /// The number of shards that work concurrently. Several may share a server.
 const CONCURRENT_SHARDS: usize = 8;
@@ -22,12 +24,19 @@ const OLDEST_VERSION: u32 = 150_000;
 /// highwater.sql relies on behavior that a later one may change.
 const NEWEST_TESTED_RELEASE: u32 = 18;
 
+/// The longest wait for a lock that blocks no query of the application.
+const LOCK_WAIT: Duration = Duration::from_secs(30);
+
 /// Without row security, a query fails if a policy would hide stored ids.
-const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
-    SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL standard_conforming_strings = on;
-    SET LOCAL quote_all_identifiers = off; SET LOCAL row_security = off; SET LOCAL jit = off;
-    SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '30s';
+const SETTINGS: &str = "SET LOCAL search_path = pg_catalog, pg_temp;
+    SET LOCAL standard_conforming_strings = on; SET LOCAL quote_all_identifiers = off;
+    SET LOCAL row_security = off; SET LOCAL jit = off; SET LOCAL statement_timeout = 0;
     SET LOCAL highwater.guard = off";
+
+fn begin() -> String {
+    let lock_timeout = sql::lock_timeout(LOCK_WAIT);
+    format!("BEGIN ISOLATION LEVEL READ COMMITTED; {SETTINGS}; {lock_timeout}")
+}
 
 const SETUP: &str = "SELECT json_build_object(
     'version', current_setting('server_version_num')::integer,
@@ -95,9 +104,14 @@ impl End {
     }
 }
 
+/// The position of a shard in the command's list.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ShardId(usize);
+
 /// A connected database.
 #[derive(Debug)]
 pub(crate) struct Shard {
+    pub(super) id: ShardId,
     label: String,
     client: tokio_postgres::Client,
     pub(super) setup: Setup,
@@ -112,7 +126,10 @@ impl Display for Shard {
 impl Shard {
     /// Connects to all shards, so that none changes while another is unreachable.
     pub(crate) async fn connect_all(addresses: &[Address]) -> Result<Vec<Self>, Error> {
-        let shards = each(addresses, Self::connect).await?;
+        let mut shards = each(addresses, Self::connect).await?;
+        for (position, shard) in shards.iter_mut().enumerate() {
+            shard.id = ShardId(position);
+        }
         let mut listed = BTreeMap::new();
         for shard in &shards {
             // A repeated address usually means that another shard is missing.
@@ -127,6 +144,7 @@ impl Shard {
     pub(crate) async fn connect(address: &Address) -> Result<Self, Error> {
         let client = Box::pin(address.connect()).await;
         let mut shard = Self {
+            id: ShardId::default(),
             label: address.to_string(),
             client: client.map_err(|cause| Error::Connect {
                 shard: address.to_string(),
@@ -163,7 +181,7 @@ impl Shard {
     }
 
     async fn batch(&self, sql: &str, end: End) -> Result<Vec<SimpleQueryMessage>, Error> {
-        let batch = format!("{BEGIN};\n{sql};\n{}", end.statement());
+        let batch = format!("{};\n{sql};\n{}", begin(), end.statement());
         self.roll_back_failure(Transaction(self).send(&batch).await)
             .await
     }
@@ -175,7 +193,7 @@ impl Shard {
         work: impl AsyncFnOnce(Transaction<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let transaction = Transaction(self);
-        transaction.execute(BEGIN).await?;
+        transaction.execute(&begin()).await?;
         let value = self.roll_back_failure(work(transaction).await).await?;
         transaction.execute(end.statement()).await?;
         Ok(value)

@@ -1,6 +1,7 @@
 //! The scripts that run on a shard, and the quoting of values in statements.
 
 use std::fmt::Display;
+use std::time::Duration;
 
 pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequence_uses.sql");
 pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");
@@ -37,6 +38,16 @@ pub(super) fn install() -> String {
          CALL highwater.match_owners();
          GRANT EXECUTE ON ALL ROUTINES IN SCHEMA highwater TO PUBLIC;"
     )
+}
+
+/// Returns the statement that limits each wait for a lock in the current transaction.
+pub(super) fn lock_timeout(time: Duration) -> String {
+    format!("SET LOCAL lock_timeout = {}", time.as_millis())
+}
+
+/// Returns the statement that limits each later statement of the current transaction.
+pub(super) fn statement_timeout(time: Duration) -> String {
+    format!("SET LOCAL statement_timeout = {}", time.as_millis())
 }
 
 /// Quotes a string. The result does not depend on `standard_conforming_strings`.

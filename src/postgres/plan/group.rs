@@ -9,9 +9,9 @@ use crate::import::existing::value;
 use crate::postgres::buffer::{Buffer, Mode};
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::keys::{Key, LocalSequence, Survey};
-use crate::postgres::limits::{Conflict, Counter, Limits, Series, Usage};
+use crate::postgres::margin::{Conflict, Counter, Limits, Series, Usage};
 use crate::postgres::shard::each;
-use crate::postgres::{findings, positions};
+use crate::postgres::{positions, rules};
 
 /// The `max_lease` of a new sequence. A reserve is one range, so this covers 15 minutes of 80,000
 /// inserts per second.
@@ -102,11 +102,8 @@ impl<'a> Group<'a> {
 
     /// Changes the part of this shard, which is created if it is missing.
     pub(super) fn add(&mut self, survey: &'a Survey, change: impl FnOnce(&mut Part<'a>)) {
-        if let Some(part) = self
-            .parts
-            .iter_mut()
-            .find(|it| std::ptr::eq(it.survey, survey))
-        {
+        let is_its_part = |it: &&mut Part<'a>| it.survey.shard.id == survey.shard.id;
+        if let Some(part) = self.parts.iter_mut().find(is_its_part) {
             return change(part);
         }
         let mut part = Part {
@@ -120,7 +117,9 @@ impl<'a> Group<'a> {
     }
 
     pub(in crate::postgres) fn part(&self, survey: &Survey) -> Option<&Part<'a>> {
-        self.parts.iter().find(|it| std::ptr::eq(it.survey, survey))
+        self.parts
+            .iter()
+            .find(|it| it.survey.shard.id == survey.shard.id)
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
@@ -156,7 +155,7 @@ impl<'a> Group<'a> {
             Err(error) => return Err(error.into()),
         };
         let found = found.as_ref();
-        found.map_or(Ok(()), findings::require_active)?;
+        found.map_or(Ok(()), rules::require_active)?;
 
         let mut usage = Usage {
             counters: Vec::new(),
@@ -166,7 +165,7 @@ impl<'a> Group<'a> {
         for (part, (counters, stored_id)) in self.parts.iter().zip(positions) {
             usage.counters.extend(counters);
             if part.is_leasing() {
-                let covered = findings::require_covered(&self.name, found, stored_id);
+                let covered = rules::require_covered(&self.name, found, stored_id);
                 covered.map_err(|problem| problem.on(&part.survey.shard))?;
             } else if part.uses_stand_in() {
                 usage.stand_in_id = usage.stand_in_id.max(Some(stored_id));

@@ -22,7 +22,7 @@ use super::link::{self, Listener};
 use super::names::{self, Names};
 use super::selection::Selection;
 use super::shard::each;
-use super::{findings, sql};
+use super::{rules, sql};
 use crate::import::existing;
 
 /// The options of `convert`.
@@ -76,7 +76,7 @@ impl<'a> Plan<'a> {
         let mut problems = selection.unmatched(surveys);
         problems.extend(selection.unconvertible(surveys));
         problems.extend(selection.omitted_stand_in_keys(surveys));
-        problems.extend(findings::disagreements(surveys, selection));
+        problems.extend(rules::disagreements(surveys, selection));
         let selected = select_counters(surveys, selection, &mut problems);
         let mut preview = Preview::new(surveys, selection);
         let uses = each(surveys, async |survey| {
@@ -151,7 +151,9 @@ async fn sequence_uses(survey: &Survey, selected: &[Selected<'_>]) -> Result<Vec
         sequence: String,
         object: String,
     }
-    let own = selected.iter().filter(|(it, ..)| std::ptr::eq(*it, survey));
+    let own = selected
+        .iter()
+        .filter(|(it, ..)| it.shard.id == survey.shard.id);
     let own: BTreeMap<_, _> = own.map(|(_, it, _)| (&it.relation, it)).collect();
     if own.is_empty() {
         return Ok(Vec::new());
@@ -181,7 +183,7 @@ async fn group_keys<'a>(
     for survey in surveys {
         for (key, name) in survey.converted() {
             let is_included = options.selection.includes(key);
-            let name = match findings::sequence_name(key, name) {
+            let name = match rules::sequence_name(key, name) {
                 Ok(name) => name,
                 Err(problem) => {
                     problems.extend(is_included.then(|| problem.on(&survey.shard)));

@@ -138,6 +138,11 @@ impl Usage {
                 highest_id: self.highest_id().max(high.unwrap_or(0)),
                 max_value,
             })?;
+        // A client may also use the ids below the first one, as its block.
+        assert!(
+            highest_local_id == 0 || highest_local_id + increment <= first_id,
+            "a local sequence can reach {highest_local_id}, but the shared ids start at {first_id}"
+        );
         let passed = self.counters.iter().filter(|it| has_passed(it));
         let mut local_ids = passed.map(|it| it.stored_id).chain(self.stand_in_id);
         Ok(Limits {
