@@ -376,18 +376,22 @@ RETURN coalesce(pg_sequence_last_value(highwater.register(sequence_name, registe
 CREATE OR REPLACE FUNCTION highwater.store(sequence_name text, register text, value bigint) RETURNS bigint
 RETURN setval(highwater.register(sequence_name, register), value);
 
--- Returns 62 bits that differ in every copy of a buffer:
+-- Returns the part of a fingerprint that changes only if PostgreSQL plans all statements again:
 --
 -- * The ticket's path has the numbers of its database and its file. It differs after TEMPLATE, and
 --   after the restore of a dump into the same server, even under the same name.
 -- * The server's start differs in a replica, in a clone of the files, and after pg_upgrade.
--- * The statistics are reset after a crash of one process, which loses the end of the WAL but does not
---   change the server's start. PostgreSQL does not promise that, so src/postgres/shard.rs has the newest
---   release that the tests have crashed.
+CREATE OR REPLACE FUNCTION highwater.location_of(ticket regclass) RETURNS bigint
+RETURN hashtextextended(pg_relation_filepath(ticket) COLLATE "C", interval_hash_extended(pg_postmaster_start_time() - '2000-01-01Z', 0));
+
+-- Returns 62 bits that differ in every copy of a buffer. A crash of one process loses the end of the WAL
+-- without changing the server's start, but it resets the statistics. PostgreSQL does not promise that, so
+-- src/postgres/shard.rs has the newest release that the tests have crashed.
+CREATE OR REPLACE FUNCTION highwater.fingerprint_at(location bigint) RETURNS bigint
+RETURN 4611686018427387903 & interval_hash_extended(pg_stat_get_bgwriter_stat_reset_time() - '2000-01-01Z', location);
+
 CREATE OR REPLACE FUNCTION highwater.fingerprint_of(ticket regclass) RETURNS bigint
-RETURN 4611686018427387903 & hashtextextended(pg_relation_filepath(ticket) COLLATE "C",
-    interval_hash_extended(pg_postmaster_start_time() - '2000-01-01Z',
-        interval_hash_extended(pg_stat_get_bgwriter_stat_reset_time() - '2000-01-01Z', 0)));
+RETURN highwater.fingerprint_at(highwater.location_of(ticket));
 
 -- The largest number of ids in a range.
 CREATE OR REPLACE FUNCTION highwater.range_ids_max() RETURNS bigint IMMUTABLE RETURN (1::bigint << 32) - 1;
@@ -1080,11 +1084,18 @@ BEGIN
     RETURN highwater.register(sequence_name, register);
 END $$;
 
--- Returns a buffer's increment in the same way. It is part of each seal, so an old plan takes no wrong id.
+-- Returns a buffer's increment or its location in the same way. Both are part of each seal, so an old plan
+-- takes no wrong id.
 CREATE OR REPLACE FUNCTION highwater.planned_increment(sequence_name text) RETURNS bigint
 LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
     RETURN (pg_catalog.pg_sequence_parameters(highwater.register(sequence_name, 'counter'))).increment;
+END $$;
+
+CREATE OR REPLACE FUNCTION highwater.planned_location(sequence_name text) RETURNS bigint
+LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN highwater.location_of(highwater.register(sequence_name, 'ticket'));
 END $$;
 
 -- Returns an id if highwater.take has none.
@@ -1122,9 +1133,9 @@ CREATE OR REPLACE FUNCTION highwater.redeem(
 RETURNS bigint
 RETURN CASE
     WHEN (ids_after BETWEEN 0 AND 4294967295) IS NOT TRUE THEN highwater.take_slowly(sequence_name)
-    WHEN nextval(counter) > last_id THEN highwater.take_slowly(sequence_name)
-    WHEN currval(counter) = last_id - ids_after * increment AND ids_after >= (stamp # fingerprint) & 1048575
+    WHEN CASE WHEN nextval(counter) = last_id - ids_after * increment THEN ids_after >= (stamp # fingerprint) & 1048575 END
         THEN last_id - ids_after * increment
+    WHEN currval(counter) > last_id THEN highwater.take_slowly(sequence_name)
     ELSE highwater.return_slowly(sequence_name, last_id - ids_after * increment, ids_after < (stamp # fingerprint) & 1048575)
 END;
 
@@ -1132,10 +1143,11 @@ END;
 -- operands in an expression, so the caller reads `last` and `stamp`, and each later step is a statement.
 -- PL/pgSQL plans those once per connection, whereas SQL would add them to the planning of every statement.
 CREATE OR REPLACE FUNCTION highwater.take(
-    sequence_name text, ticket regclass, counter regclass, increment bigint, last_id bigint, stamp bigint) RETURNS bigint
+    sequence_name text, ticket regclass, counter regclass, increment bigint, last_id bigint, stamp bigint, location bigint)
+RETURNS bigint
 LANGUAGE plpgsql AS $$
 DECLARE
-    fingerprint CONSTANT bigint := highwater.fingerprint_of(ticket);
+    fingerprint CONSTANT bigint := highwater.fingerprint_at(location);
     ids_after CONSTANT bigint := highwater.draw(ticket, increment, last_id, stamp, fingerprint);
 BEGIN
     RETURN highwater.redeem(sequence_name, counter, increment, last_id, stamp, fingerprint, ids_after);
@@ -1151,7 +1163,8 @@ BEGIN
         ELSE highwater.take(sequence_name, highwater.planned_register(sequence_name, 'ticket'),
             highwater.planned_register(sequence_name, 'counter'), highwater.planned_increment(sequence_name),
             -pg_sequence_last_value(highwater.planned_register(sequence_name, 'last')),
-            pg_sequence_last_value(highwater.planned_register(sequence_name, 'stamp')))
+            pg_sequence_last_value(highwater.planned_register(sequence_name, 'stamp')),
+            highwater.planned_location(sequence_name))
     END;
 END $$;
 
@@ -1169,7 +1182,8 @@ BEGIN
         counter := highwater.register(sequence_name, 'counter');
         RETURN highwater.take(sequence_name, highwater.register(sequence_name, 'ticket'),
             counter, (pg_catalog.pg_sequence_parameters(counter)).increment,
-            OPERATOR(pg_catalog.-) highwater.load(sequence_name, 'last'), highwater.load(sequence_name, 'stamp'));
+            OPERATOR(pg_catalog.-) highwater.load(sequence_name, 'last'), highwater.load(sequence_name, 'stamp'),
+            highwater.planned_location(sequence_name));
     END IF;%s;
 END $$, (SELECT prosrc FROM pg_proc WHERE oid = 'highwater.take_from_connection'::regproc)));
 -- `highwater postgres convert` replaces a stand-in only when the cluster has its sequences.

@@ -319,9 +319,10 @@ class Interruptions(ConvertedShard):
             RETURNS bigint RETURN (-1::bigint << 40) - 1""")
         self.take(12)
         ticket, counter, stamp = map(self.register, ["ticket", "counter", "stamp"])
+        location = f"highwater.location_of('{ticket}')"
 
         id = value(
-            self.app, f"SELECT highwater.take('{self.name}', '{ticket}', '{counter}', 1, 10, last_value) FROM {stamp}"
+            self.app, f"SELECT highwater.take('{self.name}', '{ticket}', '{counter}', 1, 10, last_value, {location}) FROM {stamp}"
         )
 
         self.assertGreater(id, 12)

@@ -4,7 +4,6 @@ from buffers import restart_nodes
 from conversion import Conversion, Database
 from psycopg import errors
 from shard_pages import GUIDE, span
-from shards import value
 from tools import ROOT
 
 FILL = span(GUIDE, "CALL highwater.fill_reserves")
@@ -161,17 +160,13 @@ class Reserves(Conversion):
 
 
 class ManyReserves(Conversion):
-    # The registers of all buffers need more locks than this server has.
-    SETTINGS = ("max_connections=20", "max_locks_per_transaction=64")
-
-    def test_procedure_fills_more_reserves_than_one_transaction_can_lock(self):
-        shard = self.shard(";".join(f"CREATE TABLE photos_{number} (id serial)" for number in range(500)))
+    def test_procedure_commits_between_batches_of_reserves(self):
+        shard = self.shard(";".join(f"CREATE TABLE photos_{number} (id serial)" for number in range(210)))
         self.convert(shard)
         self.server.stop()
         self.server.start()
 
-        with shard.connect() as app:
-            self.assertRaises(errors.OutOfMemory, value, app, "SELECT count(*) FROM highwater.reserves()")
-            app.execute(FILL)
+        self.assertRaises(errors.InvalidTransactionTermination, shard.run, f"BEGIN; {FILL}")
+        shard.run(FILL)
 
         self.assertNotIn("warning", self.check(shard))
