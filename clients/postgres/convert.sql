@@ -2,7 +2,7 @@
 --
 -- The command runs this script after highwater.sql and switch_rules.sql, in one transaction with
 -- the search_path pg_catalog. It creates no table, so a publication FOR ALL TABLES publishes nothing new.
--- src/postgres/convert.rs has the order of the steps, and the invariant that this order keeps.
+-- src/postgres/convert has the order of the steps, and the invariant that this order keeps.
 
 ----------------------------------------------------------------------------------------------------
 -- The link to the cluster
@@ -120,6 +120,22 @@ BEGIN
     RETURN highwater.probe(coalesce((highwater.node_addresses())[node + 1], 'highwater'), sequence_names);
 END $$;
 
+-- A role that monitors the server or reads all data may also test the link, although it may not lease.
+DO $$
+BEGIN
+    IF to_regtype('highwater.inspector') IS NULL THEN
+        CREATE DOMAIN highwater.inspector AS boolean CHECK (has_server_privilege('highwater', 'USAGE')
+            OR pg_has_role('pg_monitor', 'USAGE') OR pg_has_role('pg_read_all_data', 'USAGE'));
+    END IF;
+END $$;
+
+-- Like probe_node, which the commands of release 0.7.0 call.
+CREATE OR REPLACE FUNCTION highwater.inspect_node(node integer, sequence_names text[], permit highwater.inspector) RETURNS text
+LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN highwater.probe(coalesce((highwater.node_addresses())[node + 1], 'highwater'), sequence_names);
+END $$;
+
 ----------------------------------------------------------------------------------------------------
 -- Roles
 
@@ -164,6 +180,15 @@ EXCEPTION WHEN OTHERS THEN
     RETURN CASE WHEN has_role AND SQLSTATE <> 'HW000' THEN concat_ws(': ', SQLERRM, nullif(detail, '')) END;
 END $$;
 
+-- Returns the privileges that an insert needs on the sequences in the schema highwater.
+CREATE OR REPLACE FUNCTION highwater.public_privileges() RETURNS TABLE (sequence regclass, privilege text)
+LANGUAGE sql STABLE SET search_path FROM CURRENT AS $$
+    SELECT oid::regclass, privilege FROM pg_class
+    JOIN (VALUES ('^(last|stamp)_', 'SELECT'), ('^(counter_|ticket_|calls$)', 'USAGE'), ('^(last|logged)_id$', 'UPDATE'))
+        AS needed (pattern, privilege) ON relname ~ pattern
+    WHERE relnamespace = 'highwater'::regnamespace AND relkind = 'S'
+$$;
+
 -- Returns the reasons why roles that insert into these tables could not lease. It takes no id. The second
 -- array has the sequence of each table, and is null if the sequences have buffers.
 CREATE OR REPLACE FUNCTION highwater.role_problems(tables regclass[], unbuffered text[]) RETURNS TABLE (problem text, hint text)
@@ -179,12 +204,13 @@ BEGIN
             SELECT highwater.missing_privileges(role, unbuffered IS NOT NULL)
             UNION
             SELECT 'EXECUTE ON ALL ROUTINES IN SCHEMA highwater' FROM pg_proc
-            WHERE pronamespace = 'highwater'::regnamespace AND NOT has_function_privilege(role, oid, 'EXECUTE')
+            WHERE pronamespace = 'highwater'::regnamespace AND proname !~ '^record_of_' AND NOT has_function_privilege(role, oid, 'EXECUTE')
             UNION
-            SELECT 'USAGE ON SEQUENCE ' || counter
-            FROM jsonb_object_keys(highwater.settings()) AS name, unnest('{ticket, counter}'::text[]) AS register,
-                highwater.register(name, register) AS counter
-            WHERE NOT has_sequence_privilege(role, counter, 'USAGE')
+            SELECT privilege || ' ON ALL SEQUENCES IN SCHEMA highwater' FROM highwater.public_privileges()
+            WHERE privilege <> 'UPDATE' AND NOT has_sequence_privilege(role, sequence, privilege)
+            UNION
+            SELECT 'UPDATE ON SEQUENCE ' || sequence FROM highwater.public_privileges()
+            WHERE privilege = 'UPDATE' AND NOT has_sequence_privilege(role, sequence, privilege)
         ) AS missing (privilege);
         IF hint IS NOT NULL THEN
             RETURN NEXT;
@@ -209,51 +235,14 @@ END $$;
 ----------------------------------------------------------------------------------------------------
 -- Keys
 
--- Fails if a column would reject this id, as one does whose shard has a range or a remainder of its own.
-CREATE OR REPLACE FUNCTION highwater.assert_accepts(relation regclass, column_name name, id bigint) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    key record;
-    rule record;
-    is_accepted boolean;
-BEGIN
-    SELECT attnum, format_type(atttypid, atttypmod) AS type INTO key FROM pg_attribute WHERE (attrelid, attname) = (relation, column_name);
-    EXECUTE format('SELECT %s::%s', id, key.type); -- The type may be a domain.
-    FOR rule IN
-        SELECT pg_get_expr(conbin, conrelid) AS condition, format('constraint %I', conname) AS name,
-            format('if no code relies on it, run ALTER TABLE %s DROP CONSTRAINT %I;', relation, conname) AS hint
-        FROM pg_constraint WHERE (conrelid, contype, conkey) = (relation, 'c', ARRAY[key.attnum])
-        UNION ALL
-        SELECT string_agg(coalesce(pg_get_partition_constraintdef(inhrelid), 'true'), ' OR '), 'partitioning',
-            'create partitions for the ids from there on'
-        FROM pg_partitioned_table JOIN pg_inherits ON inhparent = partrelid
-        WHERE (partrelid, partnatts, partattrs[0]) = (relation, 1, key.attnum) GROUP BY partrelid
-        UNION ALL
-        -- A narrower foreign key is a new problem only if it can hold the ids so far.
-        SELECT format('%1$I <= %2$s OR (SELECT max(%1$I) > %2$s FROM %3$s) IS TRUE', column_name, max_value, relation),
-            format('reference from %s.%I', conrelid::regclass, attname),
-            format('run ALTER TABLE %s ALTER %I TYPE bigint;', conrelid::regclass, attname)
-        FROM pg_constraint
-        JOIN pg_attribute ON (attrelid, attnum) = (conrelid, conkey[array_position(confkey, key.attnum)])
-        JOIN (VALUES ('smallint'::regtype, 32767), ('integer', 2147483647)) AS types (type, max_value) ON type = atttypid
-        WHERE confrelid = relation AND id > max_value
-    LOOP
-        EXECUTE format('SELECT %s FROM (SELECT %s::%s) AS new (%I)', rule.condition, id, key.type, column_name) INTO is_accepted;
-        IF NOT is_accepted THEN
-            RAISE check_violation USING HINT = rule.hint,
-                MESSAGE = format('%s would get the id %s, which its %s rejects', relation, id, rule.name);
-        END IF;
-    END LOOP;
-END $$;
-
--- Lowers the maximum of a local sequence, so that it cannot reach the ids of the shared one.
+-- Sets the maximum of a local sequence, so that it cannot reach the ids of the shared one.
 CREATE OR REPLACE FUNCTION highwater.cap(source regclass, max_value bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     s pg_sequence;
 BEGIN
     SELECT * INTO s FROM pg_sequence WHERE seqrelid = source;
-    IF s.seqmax > max_value THEN
+    IF s.seqmax <> max_value THEN
         EXECUTE format('ALTER SEQUENCE %s MINVALUE %s START %s MAXVALUE %s',
             source, least(s.seqmin, max_value - 1), least(s.seqstart, max_value), max_value);
     END IF;
@@ -262,29 +251,34 @@ EXCEPTION WHEN invalid_parameter_value THEN
         HINT = 'run the command again with a larger --margin';
 END $$;
 
--- Creates the buffer of a sequence, or changes its settings. See "Buffers" in highwater.sql.
-CREATE OR REPLACE FUNCTION highwater.set_buffer(sequence_name text, increment bigint, settings jsonb) RETURNS void
+-- Creates, changes or repairs buffers. Both objects have an entry for each sequence. See "Buffers" in highwater.sql.
+CREATE OR REPLACE FUNCTION highwater.set_buffers(increments jsonb, settings jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    counter CONSTANT text := highwater.register_name(sequence_name, 'counter');
-    register text;
+    buffer record;
 BEGIN
     -- A concurrent call would lose one of the two settings. A relation's lock, unlike an advisory one, also
     -- makes this transaction see the other's function.
     COMMENT ON SEQUENCE highwater.discards IS NULL;
-    IF to_regclass(counter) IS NULL THEN
-        FOREACH register IN ARRAY '{counter, ticket, last, spare_first, spare_last, origin, stamp}'::text[] LOOP
-            CALL highwater.create_register(sequence_name, register);
-        END LOOP;
-        -- This makes prepared statements look for the registers again.
-        ALTER FUNCTION highwater.next_id(text) VOLATILE;
-    END IF;
-    IF (pg_sequence_parameters(counter::regclass)).increment <> increment THEN
-        EXECUTE format('ALTER SEQUENCE %s INCREMENT %s', counter, increment);
-    END IF;
-    IF highwater.settings() -> sequence_name IS DISTINCT FROM settings THEN
-        EXECUTE format('CREATE OR REPLACE FUNCTION highwater.settings() RETURNS jsonb RETURN %L::jsonb',
-            highwater.settings() || jsonb_build_object(sequence_name, settings));
+    FOR buffer IN SELECT key AS name, register, CASE register WHEN 'counter' THEN value::bigint ELSE 1 END AS increment
+        FROM jsonb_each(increments), unnest('{counter, ticket, last, spare_first, spare_last, origin, stamp}'::text[]) AS register
+    LOOP
+        CALL highwater.create_register(buffer.name, buffer.register);
+        CALL highwater.reset_options(highwater.register(buffer.name, buffer.register), -9223372036854775807, buffer.increment);
+    END LOOP;
+    EXECUTE format('CREATE OR REPLACE FUNCTION highwater.settings() RETURNS jsonb RETURN %L::jsonb', highwater.settings() || settings);
+    -- This makes prepared statements look for the registers again.
+    ALTER FUNCTION highwater.next_id(text) VOLATILE;
+END $$;
+
+-- Restores the options of a register. It takes a lock only if they differ.
+CREATE OR REPLACE PROCEDURE highwater.reset_options(register regclass, min_value bigint, increment bigint)
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF EXISTS (SELECT FROM pg_sequence
+        WHERE seqrelid = register AND (seqmin > min_value OR seqmax < 9223372036854775807 OR seqincrement <> increment))
+    THEN
+        EXECUTE format('ALTER SEQUENCE %s AS bigint MINVALUE %s MAXVALUE 9223372036854775807 INCREMENT %s', register, min_value, increment);
     END IF;
 END $$;
 
@@ -299,16 +293,36 @@ BEGIN
     END IF;
 END $$;
 
--- Restores the privileges on the registers, which a dump with --no-acl omits.
-DO $$
+-- Restores the owners and privileges of all objects in the schema, which a dump may omit, and the options of
+-- the registers that all buffers share.
+CREATE OR REPLACE PROCEDURE highwater.restore_objects() LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    counter regclass;
+    installer CONSTANT oid := (SELECT proowner FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc);
+    server_owner CONSTANT regrole := (SELECT srvowner FROM pg_foreign_server WHERE srvname = 'highwater');
+    object text;
+    register regclass;
+    privilege text;
 BEGIN
-    FOR counter IN SELECT highwater.register(name, register)
-        FROM jsonb_object_keys(highwater.settings()) AS name, unnest('{ticket, counter}'::text[]) AS register
+    -- A role can read only its own user mapping, unless it owns the foreign server.
+    IF NOT pg_has_role(installer, server_owner, 'USAGE') AND pg_has_role(server_owner, 'USAGE')
+        AND NOT EXISTS (SELECT FROM pg_user_mappings WHERE (srvname, umuser) = ('highwater', installer))
+    THEN
+        EXECUTE format('ALTER FUNCTION highwater.take_from_buffer OWNER TO %s', server_owner);
+    END IF;
+    FOR object IN SELECT o.object FROM highwater.objects_of_other_roles() o WHERE pg_has_role(owner, 'USAGE') LOOP
+        CALL highwater.match_owner(object);
+    END LOOP;
+
+    FOR register IN SELECT oid FROM pg_class
+        WHERE relnamespace = 'highwater'::regnamespace AND relkind = 'S' AND relname ~ '^(calls|cause|discards|node|.*_id|.*_ms)$'
     LOOP
-        CONTINUE WHEN has_sequence_privilege('public', counter, 'USAGE');
-        EXECUTE format('GRANT USAGE ON SEQUENCE %s TO PUBLIC', counter);
+        CALL highwater.reset_options(register, (register IN ('highwater.calls', 'highwater.discards'))::integer, 1);
+    END LOOP;
+
+    FOR register, privilege IN SELECT * FROM highwater.public_privileges() p
+        WHERE NOT has_sequence_privilege('public', p.sequence, p.privilege)
+    LOOP
+        EXECUTE format('GRANT %s ON SEQUENCE %s TO PUBLIC', privilege, register);
     END LOOP;
     IF EXISTS (SELECT FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid AND relnamespace = 'highwater'::regnamespace
         WHERE NOT has_sequence_privilege('public', seqrelid, 'SELECT'))
@@ -334,5 +348,6 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     EXECUTE format('CREATE OR REPLACE FUNCTION highwater.is_shard() RETURNS boolean RETURN highwater.identities() && %L::text[]',
         highwater.identities());
+    CALL highwater.match_owner('ROUTINE highwater.is_shard()');
     GRANT EXECUTE ON FUNCTION highwater.is_shard TO PUBLIC;
 END $$;

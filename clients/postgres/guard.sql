@@ -1,4 +1,4 @@
--- Defines the guard: two event triggers that keep converted keys converted.
+-- Defines the guard: event triggers that keep converted keys converted, and the schema highwater intact.
 --
 -- A schema tool with the old model would otherwise give each shard a local counter again, and all of
 -- them would store the id 1. `highwater postgres convert` runs this script after convert.sql.
@@ -91,6 +91,26 @@ BEGIN
     END LOOP;
 END $$;
 
+-- A schema tool may drop each sequence that its model lacks. The function calls no other, which the same
+-- statement could have dropped. The scripts for a plan drop their own routines, and a reset of the schema
+-- public drops dblink with the routines that call it.
+CREATE OR REPLACE FUNCTION highwater.protect_schema() RETURNS event_trigger
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    lost CONSTANT text := (SELECT min(object_identity) FROM pg_event_trigger_dropped_objects()
+        -- check_defaults has the better message for next_id.
+        WHERE schema_name = 'highwater' AND NOT (address_names[2] = 'next_id' AND TG_TAG IN ('DROP FUNCTION', 'DROP ROUTINE'))
+            AND (object_type = 'sequence' OR original AND object_type IN ('function', 'procedure')
+            AND address_names[2] !~ '^(.*_plan|assert_plan_is_intact|keep_tables|missing_grants|read_marks|switch_defaults)$'));
+BEGIN
+    IF lost IS NOT NULL AND coalesce(nullif(current_setting('highwater.guard', true), '')::boolean, true) THEN
+        RAISE dependent_objects_still_exist USING
+            MESSAGE = format('cannot drop %s, because converted keys need it: exclude the schema highwater in your tool', lost),
+            HINT = 'See docs/reference/shards.md#the-guard in Highwater''s manual. '
+                'If the change is intended, first run SET highwater.guard = off;';
+    END IF;
+END $$;
+
 -- Creates and enables the triggers. Returns false if the role may not.
 CREATE OR REPLACE FUNCTION highwater.create_guard() RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -105,8 +125,13 @@ BEGIN
         CREATE EVENT TRIGGER highwater_check_defaults ON ddl_command_end
         WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE', 'CREATE TABLE') EXECUTE FUNCTION highwater.check_defaults();
     END IF;
+    IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_protect_schema') THEN
+        CREATE EVENT TRIGGER highwater_protect_schema ON sql_drop EXECUTE FUNCTION highwater.protect_schema();
+    END IF;
     -- Without ALWAYS, a migration that sets session_replication_role to skip foreign keys would skip the guard too.
-    FOR trigger_name IN SELECT evtname FROM pg_event_trigger WHERE evtname ~ '^highwater_(save|check)_defaults$' AND evtenabled <> 'A' LOOP
+    FOR trigger_name IN SELECT evtname FROM pg_event_trigger
+        WHERE evtname ~ '^highwater_(save_defaults|check_defaults|protect_schema)$' AND evtenabled <> 'A'
+    LOOP
         EXECUTE format('ALTER EVENT TRIGGER %I ENABLE ALWAYS', trigger_name);
     END LOOP;
     RETURN true;

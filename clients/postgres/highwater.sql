@@ -20,6 +20,7 @@ DO $script$
 DECLARE
     callers_path CONSTANT text := pg_catalog.current_setting('search_path');
     buffer_name pg_catalog.text;
+    new_object pg_catalog.text;
 BEGIN
 SET LOCAL search_path = pg_catalog, pg_temp;
 
@@ -202,7 +203,9 @@ CREATE OR REPLACE PROCEDURE highwater.repair_sequences()
 LANGUAGE plpgsql SET search_path FROM CURRENT SET lock_timeout = '100ms' AS $$
 DECLARE
     attempts_max CONSTANT integer := 60;
+    guard CONSTANT text := coalesce(current_setting('highwater.guard', true), '');
 BEGIN
+    PERFORM set_config('highwater.guard', 'off', true);
     FOR attempt IN 1..attempts_max LOOP
         BEGIN
             IF highwater.is_corrupt(to_regclass('highwater.calls')) THEN
@@ -215,6 +218,7 @@ BEGIN
                 CREATE SEQUENCE highwater.last_id MINVALUE 0 CYCLE;
                 GRANT USAGE, SELECT, UPDATE ON SEQUENCE highwater.last_id TO PUBLIC;
             END IF;
+            PERFORM set_config('highwater.guard', guard, true);
             RETURN;
         EXCEPTION WHEN lock_not_available THEN
             PERFORM pg_sleep(0.5);
@@ -1276,24 +1280,27 @@ BEGIN
     PERFORM highwater.query_value('highwater', 'SELECT 1');
 END $$;
 
--- Gives the current role's routines and sequences to the role that refills the buffers. A superuser may
--- upgrade what another role has installed, and that role must be able to write the new sequences.
-CREATE OR REPLACE PROCEDURE highwater.match_owners() LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    installer CONSTANT regrole := (SELECT proowner FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc);
-    object text;
+-- Gives an object to the role that refills the buffers. A superuser may upgrade what another role has
+-- installed, and that role must be able to write the new sequences and to replace the new routines.
+CREATE OR REPLACE PROCEDURE highwater.match_owner(object text) LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
-    FOR object IN
-        SELECT name FROM (
-            SELECT 'ROUTINE ' || oid::regprocedure, proowner FROM pg_proc WHERE pronamespace = 'highwater'::regnamespace
-            UNION ALL
-            SELECT 'SEQUENCE ' || oid::regclass, relowner FROM pg_class WHERE relnamespace = 'highwater'::regnamespace AND relkind = 'S'
-        ) AS objects (name, owner) WHERE owner = quote_ident(current_user)::regrole AND owner <> installer
-    LOOP
-        EXECUTE format('ALTER %s OWNER TO %s', object, installer);
-    END LOOP;
+    EXECUTE format('ALTER %s OWNER TO %s', object,
+        (SELECT proowner::regrole FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc));
 END $$;
-CALL highwater.match_owners();
+
+-- Lists the routines and sequences in the schema that have another owner.
+CREATE OR REPLACE FUNCTION highwater.objects_of_other_roles() RETURNS TABLE (object text, owner oid)
+LANGUAGE sql SET search_path FROM CURRENT AS $$
+    SELECT * FROM (
+        SELECT 'ROUTINE ' || oid::regprocedure, proowner FROM pg_proc WHERE pronamespace = 'highwater'::regnamespace
+        UNION ALL
+        SELECT 'SEQUENCE ' || oid::regclass, relowner FROM pg_class WHERE relnamespace = 'highwater'::regnamespace AND relkind = 'S'
+    ) AS objects (object, owner) WHERE owner <> (SELECT proowner FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc)
+$$;
+
+FOR new_object IN SELECT object FROM highwater.objects_of_other_roles() WHERE owner = quote_ident(current_user)::regrole LOOP
+    CALL highwater.match_owner(new_object);
+END LOOP;
 
 -- Only the foreign server's privileges and the user mappings decide who can lease. The database may
 -- withhold these privileges by default, and pg_dump needs SELECT.

@@ -1,5 +1,6 @@
 -- Lists the integer keys of the tables in the array $1, or of all tables if it is null, and the source
--- of their ids. Each row is one JSON object.
+-- of their ids. A column that the array $2 names as SCHEMA.TABLE.COLUMN is always a key. For all tables, the
+-- query also lists each sequence that belongs to no key. Each row is one JSON object.
 --
 -- `highwater postgres` runs this query before it has installed anything, and the guard runs it as the
 -- function highwater.keys, so both apply the same rules. It needs the search_path pg_catalog, and locks
@@ -27,14 +28,30 @@ WITH columns AS MATERIALIZED (
     LEFT JOIN pg_attrdef d ON (adrelid, adnum) = (attrelid, attnum)
     CROSS JOIN LATERAL (SELECT nullif(greatest(atttypmod, typtypmod), -1) - 4) AS m (modifier)
     WHERE relkind IN ('r', 'p', 'f') AND ($1::oid[] IS NULL OR c.oid = ANY ($1::oid[]))
-), keys AS MATERIALIZED (
-    SELECT *,
+), table_keys AS MATERIALIZED (
+    SELECT oid, relname, relkind, relowner, attname, attinhcount, names, expression, max_value, owned_sequence,
         substring(expression FROM $re$^\(*{next_id_call}::[a-z:) ]*$$re$) AS shared_sequence,
         CASE WHEN attidentity <> '' THEN owned_sequence
-            WHEN expression ~ $re$^nextval\('([^']|'')*'::regclass\)$$re$ THEN used_sequence END AS source
+            WHEN expression ~ $re$^nextval\('([^']|'')*'::regclass\)$$re$ THEN used_sequence END AS source,
+        -- The name is resolved at each call, normally in the table's schema or in public.
+        (SELECT s.oid FROM pg_class s JOIN pg_namespace n ON n.oid = s.relnamespace,
+            substring(expression FROM $re$^nextval\(\('([^']*)'::[a-z ]*\)::regclass\)$$re$) AS name
+        WHERE expression ~ '^nextval\(\(' AND s.relkind = 'S' AND (name = format('%I.%I', nspname, s.relname)
+            OR name = quote_ident(s.relname) AND nspname IN (names[1], 'public'))
+        ORDER BY nspname = 'public' LIMIT 1) AS late_sequence
     FROM columns
     WHERE owned_sequence IS NOT NULL OR expression ~ 'nextval|next_id'
         OR attinhcount = 0 AND (primary_key_columns = 1 OR primary_key_columns > 1 AND expression ~ '\w\(')
+        OR concat_ws('.', names[1], names[2], attname) IN (SELECT unnest($2::text[]))
+), all_keys AS MATERIALIZED (
+    SELECT *, coalesce(source, late_sequence, CASE WHEN expression ~ '\w\(' IS NOT TRUE THEN owned_sequence END) AS sequence_id
+    FROM table_keys
+), keys AS (
+    SELECT * FROM all_keys
+    UNION ALL
+    SELECT c.oid, relname, relkind, relowner, '', 0, ARRAY[nspname, relname]::text[], NULL, NULL, NULL, NULL, NULL, NULL, c.oid
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace AND nspname !~ '^(pg_.*|information_schema|highwater)$'
+    WHERE $1::oid[] IS NULL AND relkind = 'S' AND c.oid NOT IN (SELECT sequence_id FROM all_keys WHERE sequence_id IS NOT NULL)
 )
 SELECT jsonb_build_object(
     'relation', k.oid::regclass::text,
@@ -44,18 +61,23 @@ SELECT jsonb_build_object(
     'max_value', least(max_value, 9223372036854775807),
     'is_inherited', attinhcount > 0,
     'is_foreign', k.relkind = 'f',
+    'is_partitioned', k.relkind = 'p',
     'other_owner', CASE WHEN NOT pg_has_role(k.relowner, 'USAGE') THEN k.relowner::regrole::text END,
-    'sequence', coalesce(shared_sequence, source::regclass::text),
+    'sequence', coalesce(shared_sequence, sequence_id::regclass::text),
     'sequence_schema', nspname,
     'sequence_name', s.relname,
+    'sequence_oid', s.oid::bigint,
+    'sequence_min', seqmin,
+    'sequence_start', seqstart,
+    'sequence_max', seqmax,
     'source', CASE
         WHEN shared_sequence IS NOT NULL THEN 'highwater'
-        WHEN source IS NULL AND expression ~ '\w\(' THEN 'function'
-        WHEN source IS NULL AND owned_sequence IS NOT NULL THEN 'unused_sequence'
-        WHEN source IS NULL THEN 'application'
-        WHEN EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid IN (k.oid, source) AND deptype = 'e')
+        WHEN EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid IN (k.oid, sequence_id) AND deptype = 'e')
             THEN 'extension'
-        WHEN concat(obj_description(source, 'pg_class'), obj_description(k.oid, 'pg_class')) ~* 'highwater: *local' THEN 'marked'
+        WHEN concat(obj_description(sequence_id, 'pg_class'), obj_description(k.oid, 'pg_class')) ~* 'highwater: *local'
+            THEN CASE WHEN sequence_id IS NULL THEN 'marked_table' ELSE 'marked' END
+        WHEN sequence_id IS NULL AND expression ~ '\w\(' THEN 'function'
+        WHEN sequence_id IS NULL THEN 'application'
         WHEN k.relname IN ('__drizzle_migrations', 'adonis_schema', 'aerich', 'django_migrations', 'goose_db_version',
             'knex_migrations', 'knex_migrations_lock', 'mikro_orm_migrations', 'pgmigrations', 'schema_migrations',
             'schemaversions', 'south_migrationhistory', 'typeorm_migrations') THEN 'migrations'
@@ -64,10 +86,14 @@ SELECT jsonb_build_object(
             SELECT a.attname::text FROM pg_attribute a WHERE attrelid = k.oid AND attnum > 0 AND NOT attisdropped ORDER BY 1
         ) IN ('{batch, id, migration}', '{id, name, timestamp}', '{id, name, run_on}') THEN 'migrations'
         WHEN seqcycle OR seqincrement < 0 OR seqmax < 1 THEN 'unsupported'
+        WHEN late_sequence IS NOT NULL THEN 'late_bound'
+        WHEN source IS NULL THEN 'named'
         ELSE 'local'
     END)
 FROM keys k
-LEFT JOIN pg_sequence ON seqrelid = source
-LEFT JOIN pg_class s ON s.oid = source
+LEFT JOIN pg_sequence ON seqrelid = sequence_id
+LEFT JOIN pg_class s ON s.oid = sequence_id
 LEFT JOIN pg_namespace n ON n.oid = s.relnamespace
+-- pg_repack and pg-osc log the changes to a table while they rebuild it.
+WHERE NOT (names[1] = 'repack' AND names[2] ~ '^(log|table)_[0-9]+$' OR names[2] ~ '^pgosc_(at|st)_')
 ORDER BY names, attinhcount, k.oid, attname

@@ -24,6 +24,7 @@ use super::health::QUORUM_RUNBOOK;
 use crate::agent::AgentError;
 use crate::import::ImportError;
 use crate::marks::Location;
+use crate::postgres::error::Finding;
 
 /// Process exit codes. They are a stable part of the interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -165,6 +166,8 @@ pub(super) enum CliError {
         code: &'static str,
         exit: Exit,
         diagnostic: Diagnostic,
+        /// The obstacles that the diagnostic combines.
+        problems: Vec<Finding>,
     },
     /// An import stopped partway.
     #[error("{location}: {sequence}{}", partial_import_suffix(*done))]

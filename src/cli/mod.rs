@@ -232,7 +232,12 @@ fn run(invocation: Invocation, output: &Output) -> Result<Exit, CliError> {
             agent::run(args, &settings, output)
         }
         CliCommand::Sequence(args) => sequence::run(args, output),
-        CliCommand::Postgres(args) => postgres::run(&args, output),
+        CliCommand::Postgres(args) => {
+            if std::env::var_os("HIGHWATER_LOG").is_some() {
+                logging::start(LogFormat::Text, &Filter::new(None, &settings));
+            }
+            postgres::run(&args, output)
+        }
         CliCommand::Cluster(args) => cluster::run(&args, output),
         CliCommand::Member(args) => member::run(&args, output),
         CliCommand::Token(args) => token::run(args, output),

@@ -131,15 +131,23 @@ impl Output {
     pub(super) fn error(&self, error: &CliError) {
         let Diagnostic { what, why, hint } = error.diagnostic();
         match (self.format, self.error_style) {
-            (Format::Json, _) => print_stderr(json!({"error": {
-                "code": error.code(),
-                "exit": error.exit().code(),
-                "outcome": error.outcome(),
-                "text": one_line(error),
-                "what": what,
-                "why": why,
-                "hint": hint,
-            }})),
+            (Format::Json, _) => {
+                let mut fields = json!({
+                    "code": error.code(),
+                    "exit": error.exit().code(),
+                    "outcome": error.outcome(),
+                    "text": one_line(error),
+                    "what": what,
+                    "why": why,
+                    "hint": hint,
+                });
+                if let (CliError::Shard { problems, .. }, Some(fields)) =
+                    (error, fields.as_object_mut())
+                {
+                    fields.insert("problems".to_owned(), json!(problems));
+                }
+                print_stderr(json!({"error": fields}));
+            }
             (Format::Text, ErrorStyle::SingleLine) => {
                 print_stderr(format_args!(
                     "{} {}",

@@ -5,16 +5,19 @@ use std::collections::BTreeMap;
 
 use highwater_common::sequence::SequenceName;
 use serde::{Deserialize, Serialize};
+use tokio_postgres::error::SqlState;
 
 use super::error::{Error, Finding};
+use super::installation::Installation;
+use super::record::Records;
 use super::shard::{End, Shard, each};
 use super::sql::{array, literal};
 
 /// The number of buffers per transaction, which locks the registers of each.
 const BATCH: usize = 20;
 
-/// A key with at least this maximum is wide: it has so many ids that a large reserve costs nothing.
-const WIDE_MAX_VALUE: u64 = 1_000_000_000_000;
+/// A key with at least this many ids is wide, so a large reserve costs it nothing.
+const WIDE_IDS: u64 = 1_000_000_000_000;
 /// The smallest reserve of a wide key.
 const WIDE_FLOOR: u64 = 100_000;
 
@@ -30,10 +33,14 @@ impl Mode {
     pub(super) const DEFAULT: Self = Self::ReserveMs(15 * 60 * 1_000);
     /// A reserve's ids would carry an old time.
     pub(super) const TIME_BASED: Self = Self::MaxAgeMs(1_000);
+
+    pub(crate) fn is_reserve(self) -> bool {
+        matches!(self, Self::ReserveMs(_))
+    }
 }
 
 /// The state of a buffer.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize)]
 pub(crate) struct Buffer {
     pub(crate) sequence: String,
     pub(crate) mode: Mode,
@@ -45,50 +52,104 @@ pub(crate) struct Buffer {
     /// Whether this database, and not only its original, has leased ids since its server started.
     #[serde(skip_serializing)]
     pub(super) has_leased: bool,
+    /// Whether its setting and all its registers exist unaltered.
+    #[serde(skip_serializing)]
+    pub(super) is_intact: bool,
 }
 
-async fn names(shard: &Shard) -> Result<Vec<String>, Error> {
-    if !shard.setup.has_routines {
-        return Ok(Vec::new());
+/// Returns the setting of each buffer that the shard has.
+async fn settings(shard: &Shard) -> Result<BTreeMap<String, Mode>, Error> {
+    if !shard.setup.has_settings {
+        return Ok(BTreeMap::new());
     }
-    let query = "SELECT to_json(jsonb_object_keys(highwater.settings()))";
-    shard.read(query).await
+    let found = shard.read("SELECT highwater.settings()").await?.pop();
+    Ok(found.unwrap_or_default())
 }
 
-/// Returns the buffers by the names of their sequences.
-pub(super) async fn read(shard: &Shard) -> Result<BTreeMap<String, Buffer>, Error> {
+/// The setting that a buffer should have.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Setting {
+    Present(Mode),
+    /// Only the record has it.
+    Lost(Mode),
+}
+
+/// Returns the setting of each buffer that the shard has or should have.
+pub(super) async fn read_modes(
+    shard: &Shard,
+    records: &Records,
+) -> Result<BTreeMap<String, Setting>, Error> {
+    let recorded = records.sequences.values();
+    let recorded = recorded.filter_map(|it| Some((it.name.clone(), Setting::Lost(it.mode?))));
+    let present = settings(shard).await?.into_iter();
+    let present = present.map(|(name, mode)| (name, Setting::Present(mode)));
+    Ok(recorded.chain(present).collect())
+}
+
+/// Returns the buffers by the names of their sequences. One that cannot be read has no ids.
+pub(super) async fn read(
+    shard: &Shard,
+    modes: BTreeMap<String, Setting>,
+    installation: &Installation,
+) -> Result<BTreeMap<String, Buffer>, Error> {
     let mut buffers = BTreeMap::new();
-    for batch in names(shard).await?.chunks(BATCH) {
+    for (name, setting) in modes {
+        let (Setting::Present(mode) | Setting::Lost(mode)) = setting;
+        let has_registers = !installation.damaged_buffers.contains(&name);
+        let buffer = Buffer {
+            sequence: name.clone(),
+            mode,
+            ids_left: 0,
+            seconds_left: Some(0),
+            increment: installation.increments.get(&name).copied().unwrap_or(0),
+            has_leased: false,
+            is_intact: has_registers && matches!(setting, Setting::Present(_)),
+        };
+        buffers.insert(name, buffer);
+    }
+    if !installation.damaged.is_empty() {
+        return Ok(buffers);
+    }
+
+    let mut intact: Vec<_> = buffers.values_mut().filter(|it| it.is_intact).collect();
+    for batch in intact.chunks_mut(BATCH) {
         let query = format!(
-            "SELECT json_build_object('sequence', name, 'mode', highwater.settings() -> name,
-                'ids_left', ids_left, 'seconds_left', seconds_left::numeric, 'increment', increment,
-                'has_leased', is_own AND highest_id >= 0)
-             FROM unnest({}) AS name, highwater.reserves(name), highwater.read_buffer(name)",
-            array(batch)
+            "SELECT json_build_array(ids_left, seconds_left::numeric, is_own AND highest_id >= 0)
+             FROM unnest({}) WITH ORDINALITY AS names (name, position),
+                 highwater.reserves(name), highwater.read_buffer(name) ORDER BY position",
+            array(batch.iter().map(|it| &it.sequence))
         );
-        for buffer in shard.read::<Buffer>(&query).await? {
-            buffers.insert(buffer.sequence.clone(), buffer);
+        let states = match shard.read(&query).await {
+            // The check of the roles reports the missing privilege.
+            Err(error) if error.has_state(&[SqlState::INSUFFICIENT_PRIVILEGE]) => break,
+            states => states?,
+        };
+        for (buffer, state) in batch.iter_mut().zip(states) {
+            (buffer.ids_left, buffer.seconds_left, buffer.has_leased) = state;
         }
     }
     Ok(buffers)
 }
 
-/// Returns the statement that creates a buffer or changes its settings.
-pub(super) fn set_statement(name: &SequenceName, increment: u64, mode: Mode) -> String {
-    let settings = literal(serde_json::json!(mode));
-    let name = literal(name);
-    format!("SELECT highwater.set_buffer({name}, {increment}, {settings})")
+/// Returns the statement that creates, changes or repairs these buffers, given their increments.
+pub(super) fn set_statement(changes: &[(&SequenceName, u64, Mode)]) -> String {
+    let increments = changes
+        .iter()
+        .map(|(name, increment, _)| (name.as_str(), increment));
+    let modes = changes.iter().map(|(name, _, mode)| (name.as_str(), mode));
+    format!(
+        "SELECT highwater.set_buffers({}, {})",
+        literal(serde_json::json!(increments.collect::<BTreeMap<_, _>>())),
+        literal(serde_json::json!(modes.collect::<BTreeMap<_, _>>()))
+    )
 }
 
-/// Returns the statement that sets the smallest reserve of each sequence, given its maximum and its
-/// increment.
+/// Returns the statement that sets the smallest reserve of each sequence, given its number of ids.
 pub(super) fn floors_statement<'a>(
-    sequences: impl Iterator<Item = (&'a SequenceName, u64, u64)>,
+    sequences: impl Iterator<Item = (&'a SequenceName, u64)>,
 ) -> String {
-    let floors = sequences.map(|(name, max_value, increment)| {
-        let is_wide = max_value / increment >= WIDE_MAX_VALUE;
-        (name.as_str(), is_wide.then_some(WIDE_FLOOR))
-    });
+    let floors =
+        sequences.map(|(name, ids)| (name.as_str(), (ids >= WIDE_IDS).then_some(WIDE_FLOOR)));
     let floors = literal(serde_json::json!(floors.collect::<BTreeMap<_, _>>()));
     format!("SELECT highwater.set_floors({floors})")
 }
@@ -101,6 +162,7 @@ pub(super) async fn discard_one(shard: &Shard, name: &str) -> Result<(), Error> 
 /// Drops the unused ids of these sequences, or of all if there are none. Returns the number of
 /// buffers.
 pub(crate) async fn discard(shards: &[Shard], only: &[SequenceName]) -> Result<usize, Error> {
+    let names = async |shard| Ok(Vec::from_iter(settings(shard).await?.into_keys()));
     let mut found = each(shards, names).await?;
     for name in only {
         if !found.iter().flatten().any(|it| it == name.as_str()) {

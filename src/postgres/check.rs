@@ -1,25 +1,26 @@
 //! Checks that shards are still converted. It commits nothing and takes no id.
 //!
-//! The rules are those of "Check" in docs/reference/shards.md.
+//! `plan::Comparison` finds the differences in the state. This module adds what only an attempt
+//! shows: whether each shard and each of its roles can use the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_client::Client;
-use highwater_common::sequence::SequenceName;
-use highwater_common::wire::SequenceStatusBody;
 use serde::Serialize;
 use tokio_postgres::error::SqlState;
 
-use super::buffer::{Buffer, Mode};
+use super::buffer::Buffer;
 use super::error::{Error, Finding};
-use super::keys::{Key, Source, Survey};
+use super::installation::RELEASE;
+use super::keys::Source;
 use super::link::Probe;
+use super::plan::{Comparison, Scope, Wanted};
 use super::roles::Tables;
-use super::rules::{self, CONVERT_HINT};
+use super::rules::CONVERT_HINT;
 use super::selection::Selection;
 use super::shard::{End, Transaction, each};
-use super::{positions, sql};
-use crate::import::existing::{self, value};
+use super::sql;
+use super::survey::Survey;
 
 /// The result of a check. It has failed if there are problems.
 #[derive(Debug, Serialize)]
@@ -50,187 +51,138 @@ impl ShardReport {
     }
 }
 
-/// The findings on one shard.
-#[derive(Debug)]
-struct Inspection<'a> {
-    survey: &'a Survey,
-    /// The converted keys of each sequence, and their highest id.
-    sequences: BTreeMap<SequenceName, (Vec<&'a Key>, u64)>,
-    problems: Vec<Finding>,
-    warnings: Vec<Finding>,
-}
-
 pub(crate) async fn run(
     surveys: &[Survey],
     client: &Client,
-    selection: &Selection,
+    selection: Selection,
 ) -> Result<Report, Error> {
     Error::unless_empty(selection.unmatched(surveys))?;
     let cluster = client.cluster_id().await?;
-    let inspections = each(surveys, async |survey| {
-        let mut inspection = Inspection::of_keys(survey, selection);
-        for (keys, stored_id) in inspection.sequences.values_mut() {
-            *stored_id = positions::stored_id(&survey.shard, keys).await?;
-        }
-        inspection.check_link(&cluster).await?;
-        Ok(inspection)
-    })
-    .await?;
-    let names = inspections.iter().flat_map(|it| it.sequences.keys());
-    let existing = existing::read(client, names).await?;
-
-    let mut report = Report {
-        cluster,
-        shards: surveys.iter().map(ShardReport::of).collect(),
-        problems: rules::disagreements(surveys, selection),
-        warnings: split_tables(surveys, selection),
+    let covers_all = selection.tables.is_empty();
+    let scopes = Vec::from_iter(covers_all.then_some(Scope::Keyless));
+    let wanted = Wanted {
+        selection,
+        ..Wanted::default()
     };
-    for inspection in inspections {
-        let Survey { shard, buffers, .. } = inspection.survey;
-        report.problems.extend(inspection.problems);
-        report.warnings.extend(inspection.warnings);
-        report.warnings.extend(shard.version_warning());
-        let used = inspection.sequences.keys();
-        let used = used.filter_map(|name| buffers.get(name.as_str()));
-        report
-            .warnings
-            .extend(empty_reserves(used).map(|it| it.on(shard)));
-        for (name, (keys, stored_id)) in &inspection.sequences {
-            let found = existing.get(name);
-            let checked = rules::require_covered(name, found, *stored_id)
-                .and_then(|()| require_usable(name, found, keys, buffers.get(name.as_str())));
-            report.problems.extend(checked.err().map(|it| it.on(shard)));
-        }
-    }
-    report.problems = Finding::merge(report.problems);
-    report.warnings = Finding::merge(report.warnings);
-    Ok(report)
-}
+    let comparison = Comparison::new(surveys, client, &wanted, &scopes).await?;
+    let selection = &wanted.selection;
 
-impl<'a> Inspection<'a> {
-    fn of_keys(survey: &'a Survey, selection: &Selection) -> Self {
-        let mut sequences: BTreeMap<_, (Vec<_>, u64)> = BTreeMap::new();
-        let mut problems = Vec::new();
-        let mut warnings = Vec::new();
-        for key in survey.keys.iter().filter(|key| selection.includes(key)) {
-            let counts_locally = |hint| Finding::new(format!("{key} counts locally"), hint);
-            match &key.source {
-                // The cluster has not granted a stand-in's ids, so they do not show that it has lost any.
-                Source::Highwater { .. } if survey.shard.setup.has_stand_in => {}
-                Source::Highwater { sequence } => match rules::sequence_name(key, sequence) {
-                    Ok(name) => sequences.entry(name).or_default().0.push(key),
-                    Err(problem) => problems.push(problem),
-                },
-                Source::Local(sequence) => {
-                    problems.push(counts_locally(format!(
-                        "{CONVERT_HINT}; {}",
-                        sequence.mark_hint()
-                    )));
-                }
-                Source::Unsupported(sequence) => {
-                    problems.push(counts_locally(sequence.mark_hint()));
-                }
-                // Only the application knows whether these ids are unique.
-                Source::Function | Source::UnusedSequence => warnings.push(Finding::new(
-                    format!(
-                        "{key} is not checked: {}",
-                        key.source.skip_reason().unwrap_or("")
-                    ),
-                    "if its ids are unique or may repeat, add --skip for its table",
-                )),
-                Source::Marked | Source::Migrations | Source::Extension | Source::Application => {}
-            }
+    let mut problems = [
+        comparison.obstacles,
+        comparison.differences,
+        comparison.undecided,
+    ]
+    .concat();
+    let mut warnings = comparison.warnings;
+    warnings.extend(split_tables(surveys, selection));
+    let attempts = each(surveys, async |survey| {
+        let tables = Tables::converted(survey, selection);
+        Ok(try_link(survey, &tables, &cluster).await)
+    });
+    for (survey, attempt) in surveys.iter().zip(attempts.await?) {
+        let has_problem = problems
+            .iter()
+            .any(|it| it.shards.contains(&survey.shard.to_string()));
+        if !has_problem && survey.converted().next().is_none() {
+            let what = "this database has no converted key";
+            warnings.push(Finding::new(what, "check that it is a shard").on(&survey.shard));
         }
-        let on_shard = |all: Vec<Finding>| all.into_iter().map(|it| it.on(&survey.shard)).collect();
-        Self {
-            survey,
-            sequences,
-            problems: on_shard(problems),
-            warnings: on_shard(warnings),
-        }
-    }
-
-    async fn check_link(&mut self, cluster: &str) -> Result<(), Error> {
-        let shard = &self.survey.shard;
-        let finding = |what, hint| Finding::new(what, hint).on(shard);
-        if shard.setup.has_stand_in {
-            let what = "highwater.next_id is the stand-in, which counts locally";
-            let hint =
-                "if this database is a shard, run `highwater postgres convert` on all shards";
-            self.problems.push(finding(what, hint));
-            return Ok(());
-        }
-        if self.sequences.is_empty() {
-            self.warnings.extend(self.problems.is_empty().then(|| {
-                finding(
-                    "this database has no converted key",
-                    "check that it is a shard",
-                )
-            }));
-            return Ok(());
-        }
-        if shard.setup.server.is_none() {
-            self.problems.push(finding(
-                "the foreign server highwater is missing",
-                CONVERT_HINT,
-            ));
-            return Ok(());
-        }
-        if !shard.setup.has_guard {
-            let hint = "run `highwater postgres convert` as a role that may create event triggers";
-            self.warnings.push(finding(
-                "no guard keeps a migration from removing a default",
-                hint,
-            ));
-        }
-
-        let mut tables = Tables::default();
-        for (name, (keys, _)) in &self.sequences {
-            let keys = keys.iter().map(|key| (*key, name.as_str()));
-            match self.survey.buffers.get(name.as_str()) {
-                Some(_) => tables.buffered.extend(keys),
-                None => tables.unbuffered.extend(keys),
-            }
-        }
-        let work = async |transaction: Transaction<'_>| probe(transaction, &tables, cluster).await;
-        match shard.transaction(End::Rollback, work).await {
-            Ok(warnings) => self.warnings.extend(warnings),
-            Err(Error::Problems(problems)) => self.problems.extend(problems),
+        warnings.extend(
+            shard_warnings(survey, selection)
+                .into_iter()
+                .map(|it| it.on(&survey.shard)),
+        );
+        match attempt {
+            Ok(found) => warnings.extend(found),
+            Err(Error::Problems(found)) => problems.extend(found),
             Err(error) => return Err(error),
         }
-        Ok(())
     }
+    Ok(Report {
+        cluster,
+        shards: surveys.iter().map(ShardReport::of).collect(),
+        problems: Finding::merge(problems),
+        warnings: Finding::merge(warnings),
+    })
+}
+
+/// Returns the weaknesses of a shard that neither repeat an id nor fail an insert now.
+fn shard_warnings(survey: &Survey, selection: &Selection) -> Vec<Finding> {
+    let setup = &survey.shard.setup;
+    let mut warnings = Vec::new();
+    // Only the application knows whether these ids are unique.
+    let computed = survey
+        .keys
+        .iter()
+        .filter(|key| key.source == Source::Function);
+    for key in computed.filter(|key| selection.includes(key)) {
+        warnings.push(Finding::new(
+            format!("{key} is not checked: its ids come from a function of its own"),
+            "if its ids are unique or may repeat, add --skip for its table",
+        ));
+    }
+    if setup.has_stand_in || survey.converted().next().is_none() {
+        return warnings;
+    }
+    if !setup.has_guard {
+        let hint = "run `highwater postgres convert` as a role that may create event triggers";
+        warnings.push(Finding::new(
+            "no guard keeps a migration from removing a default",
+            hint,
+        ));
+    }
+    if setup.has_routines && !survey.is_original {
+        let what = "this database is a copy of a shard, and leases from the same cluster";
+        let hint = "run `highwater postgres convert` if it is a shard, and otherwise `detach`";
+        warnings.push(Finding::new(what, hint));
+    }
+    if survey
+        .records
+        .shard
+        .as_ref()
+        .is_none_or(|it| it.release != RELEASE)
+    {
+        let what = "an earlier release or the scripts have converted this shard, so the check cannot compare everything";
+        warnings.push(Finding::new(what, CONVERT_HINT));
+    }
+    let selected = survey
+        .converted()
+        .filter(|(key, _)| selection.includes(key));
+    let names: BTreeSet<_> = selected.map(|(_, name)| name).collect();
+    warnings.extend(empty_reserves(
+        names.iter().filter_map(|name| survey.buffers.get(*name)),
+    ));
+    warnings
 }
 
 /// Fails unless the shard and each of its roles can lease from the cluster. Returns the warnings.
-async fn probe(
-    transaction: Transaction<'_>,
+async fn try_link(
+    survey: &Survey,
     tables: &Tables<'_>,
     cluster: &str,
 ) -> Result<Vec<Finding>, Error> {
-    let shard = transaction.shard();
-    require_intact(transaction).await?;
-    let mut warnings = Vec::new();
-    if !shard.setup.has_routines {
-        // The scripts have converted this shard. The rollback removes the routines again.
-        transaction.execute(&sql::install()).await?;
-    } else if transaction
-        .read::<bool>("SELECT to_json(highwater.is_shard())")
-        .await?
-        != [true]
-    {
-        let what = "this database is a copy of a shard, and leases from the same cluster";
-        let hint = "run `highwater postgres convert` if it is a shard, and otherwise `detach`";
-        warnings.push(Finding::new(what, hint).on(shard));
+    let shard = &survey.shard;
+    let setup = &shard.setup;
+    // The comparison has reported these, and an attempt would only fail less clearly.
+    let is_broken =
+        setup.has_stand_in || setup.server.is_none() || !survey.installation.damaged.is_empty();
+    if is_broken || tables.sequences().is_empty() {
+        return Ok(Vec::new());
     }
-    let probe = Probe::run(transaction).await?;
-    warnings.extend(
+    let work = async |transaction: Transaction<'_>| {
+        require_intact(transaction).await?;
+        if !setup.has_routines {
+            // The scripts have converted this shard. The rollback removes the routines again.
+            transaction.execute(&sql::install()).await?;
+        }
+        // A missing privilege of an inserting role can also make the probe fail, so it comes first.
+        tables.verify(transaction).await?;
+        let probe = Probe::run(transaction).await?;
         probe
             .verify(transaction, cluster, &tables.sequences())
-            .await?,
-    );
-    tables.verify(transaction).await?;
-    Ok(warnings)
+            .await
+    };
+    Box::pin(shard.transaction(End::Rollback, work)).await
 }
 
 /// Fails if the promotion of a replica has corrupted one of the function's unlogged sequences.
@@ -247,47 +199,9 @@ async fn require_intact(transaction: Transaction<'_>) -> Result<(), Error> {
     }
 }
 
-/// Fails unless the sequence can supply these keys.
-fn require_usable(
-    name: &SequenceName,
-    found: Option<&SequenceStatusBody>,
-    keys: &[&Key],
-    buffer: Option<&Buffer>,
-) -> Result<(), Finding> {
-    let Some(found) = found else {
-        return Err(Finding::new(
-            format!("the sequence {name} does not exist"),
-            CONVERT_HINT,
-        ));
-    };
-    rules::require_active(found)?;
-    let is_exhausted = |key: &&&Key| found.next.is_none_or(|next| value(next) > key.max_value);
-    if let Some(key) = keys.iter().find(is_exhausted) {
-        let what = format!("the sequence {name} has no ids left for {key}");
-        return Err(Finding::new(
-            what,
-            "see docs/guide/sequences.md#widen-a-sequence",
-        ));
-    }
-    let Some(buffer) = buffer else {
-        return Ok(());
-    };
-    if buffer.increment != value(found.increment) {
-        return Err(Finding::new(
-            format!("the increment of {name} has changed"),
-            CONVERT_HINT,
-        ));
-    }
-    if found.time.is_some() && matches!(buffer.mode, Mode::ReserveMs(_)) {
-        let what = format!("{name} is time-based, so the ids of its reserve carry an old time");
-        return Err(Finding::new(what, CONVERT_HINT));
-    }
-    Ok(())
-}
-
 /// Returns a warning if an outage that began now would immediately fail the inserts of a reserve.
 fn empty_reserves<'a>(buffers: impl Iterator<Item = &'a Buffer>) -> Option<Finding> {
-    let mut empty = buffers.filter(|it| matches!(it.mode, Mode::ReserveMs(_)) && it.ids_left == 0);
+    let mut empty = buffers.filter(|it| it.mode.is_reserve() && it.ids_left == 0);
     let first = &empty.next()?.sequence;
     let what = match empty.count() {
         0 => format!("the reserve of {first} is empty"),

@@ -6,15 +6,16 @@ use highwater_common::wire::Number;
 use serde::Serialize;
 
 use super::error::{Error, Finding};
-use super::keys::Survey;
 use super::positions;
 use super::shard::{End, Shard};
 use super::sql::{self, literal};
+use super::survey::Survey;
 
 /// Removes the guard and the token, and lets stand_in.sql replace the function.
 const UNLINK: &str = "SET LOCAL highwater.detaching = on;
     DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
     DROP EVENT TRIGGER IF EXISTS highwater_check_defaults;
+    DROP EVENT TRIGGER IF EXISTS highwater_protect_schema;
     DROP FUNCTION IF EXISTS highwater.set_token;
     DROP SERVER IF EXISTS highwater CASCADE;";
 
@@ -44,11 +45,7 @@ pub(crate) async fn require_copy(survey: &Survey) -> Result<(), Error> {
     if !shard.setup.has_routines {
         return refuse("this database may be a shard, because the scripts have converted it");
     }
-    if shard
-        .read::<bool>("SELECT to_json(highwater.is_shard())")
-        .await?
-        != [false]
-    {
+    if survey.is_original {
         return refuse("this database is a shard, or a clone of a shard's files");
     }
     // A new shard can come from a dump too.

@@ -1,5 +1,6 @@
 //! The errors and findings of the commands for shards.
 
+use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::fmt::{self, Display};
 
@@ -49,6 +50,11 @@ impl Error {
 
     pub(super) fn has_state(&self, states: &[SqlState]) -> bool {
         matches!(self, Self::Sql { state: Some(state), .. } if states.contains(state))
+    }
+
+    /// Returns whether another object depends on one that a statement would drop.
+    pub(super) fn is_dependency(&self) -> bool {
+        self.has_state(&[SqlState::DEPENDENT_OBJECTS_STILL_EXIST])
     }
 
     /// Fails if there are problems.
@@ -103,9 +109,11 @@ impl Finding {
     /// Combines the findings that differ only in their shard.
     pub(super) fn merge(findings: Vec<Self>) -> Vec<Self> {
         let mut merged: Vec<Self> = Vec::new();
+        let mut positions = BTreeMap::new();
         for finding in findings {
-            let is_same = |it: &&mut Self| it.what == finding.what && it.hint == finding.hint;
-            match merged.iter_mut().find(is_same) {
+            let text = (finding.what.clone(), finding.hint.clone());
+            let position = *positions.entry(text).or_insert(merged.len());
+            match merged.get_mut(position) {
                 Some(same) => {
                     same.shards.extend(finding.shards);
                     same.shards.dedup();

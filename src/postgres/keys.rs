@@ -1,16 +1,16 @@
-//! Reads the keys of the shards. clients/postgres/keys.sql decides what a key is.
+//! The keys of a shard. clients/postgres/keys.sql decides what a key is.
 
-use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-use super::buffer::{self, Buffer};
-use super::error::Error;
-use super::shard::{Shard, each};
-use super::sql;
+use super::sql::identifier;
 
-/// An integer column whose values are, or could be, generated.
+/// The schema, the table and the column that identify a key across shards.
+pub(super) type KeyPath = [String; 3];
+
+/// An integer column whose values are, or could be, generated. A sequence that belongs to no such
+/// column is listed like a table with its name, and without a column.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Key {
     /// The qualified and quoted name of the table or partition.
@@ -22,6 +22,7 @@ pub(super) struct Key {
     pub(super) max_value: u64,
     pub(super) is_inherited: bool,
     pub(super) is_foreign: bool,
+    pub(super) is_partitioned: bool,
     /// The table's owner, if the connected role lacks its privileges.
     pub(super) other_owner: Option<String>,
     #[serde(flatten)]
@@ -35,19 +36,29 @@ pub(super) enum Source {
     Highwater {
         sequence: String,
     },
+    /// The key has lost the default that took its ids from this shared sequence.
+    #[serde(skip)]
+    Lost {
+        sequence: String,
+    },
     Local(LocalSequence),
+    /// A local sequence that code calls by its name.
+    Named(LocalSequence),
+    /// The same, in a default such as `nextval('name'::text)`.
+    LateBound(LocalSequence),
     /// A local sequence that cycles or descends.
     Unsupported(LocalSequence),
-    Marked,
+    Marked(LocalSequence),
+    /// The table is marked as local, and the key has no sequence.
+    MarkedTable,
     Migrations,
     Extension,
     Function,
-    UnusedSequence,
     Application,
 }
 
 /// A sequence of the shard itself.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct LocalSequence {
     /// The qualified and quoted name.
     #[serde(rename = "sequence")]
@@ -56,6 +67,14 @@ pub(super) struct LocalSequence {
     pub(super) schema: String,
     #[serde(rename = "sequence_name")]
     pub(super) name: String,
+    #[serde(rename = "sequence_oid")]
+    pub(super) oid: u32,
+    #[serde(rename = "sequence_min")]
+    pub(super) min_value: i64,
+    #[serde(rename = "sequence_start")]
+    pub(super) start: i64,
+    #[serde(rename = "sequence_max")]
+    pub(super) max_value: i64,
 }
 
 impl LocalSequence {
@@ -70,13 +89,14 @@ impl Source {
     /// Returns the reason why `convert` skips such a key, if it does.
     pub(super) fn skip_reason(&self) -> Option<&'static str> {
         match self {
-            Self::Highwater { .. } | Self::Local(_) => None,
+            Self::Highwater { .. } | Self::Lost { .. } | Self::Local(_) => None,
             Self::Unsupported(_) => Some("its sequence cycles or descends"),
-            Self::Marked => Some("it is marked as local"),
+            Self::Marked(_) | Self::MarkedTable => Some("it is marked as local"),
             Self::Migrations => Some("the table records a framework's migrations"),
             Self::Extension => Some("it belongs to an extension"),
             Self::Function => Some("its ids come from a function of its own"),
-            Self::UnusedSequence => Some("a trigger or the application calls its sequence"),
+            Self::Named(_) => Some("a trigger or the application calls its sequence"),
+            Self::LateBound(_) => Some("its default looks up its sequence by name"),
             Self::Application => Some("it has no default"),
         }
     }
@@ -88,10 +108,24 @@ impl Key {
         [&self.schema, &self.table, &self.column]
     }
 
-    /// Returns the name in the key's default, if it is converted.
+    /// Returns the statement that gives the key the usual default for this sequence.
+    pub(super) fn bind_statement(&self, sequence: &LocalSequence) -> String {
+        let column = identifier(&self.column);
+        let name = sequence.relation.replace('\'', "''");
+        format!(
+            "ALTER TABLE {} ALTER {column} SET DEFAULT nextval('{name}')",
+            self.relation
+        )
+    }
+
+    pub(super) fn owned_path(&self) -> KeyPath {
+        self.path().map(str::to_owned)
+    }
+
+    /// Returns the name that the key's default has or should have, if it is converted.
     pub(super) fn shared_sequence(&self) -> Option<&str> {
         match &self.source {
-            Source::Highwater { sequence } => Some(sequence),
+            Source::Highwater { sequence } | Source::Lost { sequence } => Some(sequence),
             _ => None,
         }
     }
@@ -102,46 +136,10 @@ impl Display for Key {
         if self.schema != "public" {
             write!(f, "{}.", self.schema)?;
         }
-        write!(f, "{}.{}", self.table, self.column)
-    }
-}
-
-/// A shard with its keys and buffers.
-#[derive(Debug)]
-pub(crate) struct Survey {
-    pub(super) shard: Shard,
-    pub(super) keys: Vec<Key>,
-    pub(super) buffers: BTreeMap<String, Buffer>,
-}
-
-impl Survey {
-    pub(crate) async fn read_all(shards: Vec<Shard>) -> Result<Vec<Self>, Error> {
-        each(shards, Self::read).await
-    }
-
-    pub(crate) async fn read(shard: Shard) -> Result<Self, Error> {
-        let keys = shard.read(&sql::keys()).await?;
-        let buffers = buffer::read(&shard).await?;
-        Ok(Self {
-            shard,
-            keys,
-            buffers,
-        })
-    }
-
-    /// Returns the converted keys, each with the name of its sequence.
-    pub(super) fn converted(&self) -> impl Iterator<Item = (&Key, &str)> {
-        (self.keys.iter()).filter_map(|key| Some((key, key.shared_sequence()?)))
-    }
-
-    /// Returns the local sequences that could be converted, each with the keys that it supplies.
-    pub(super) fn counters(&self) -> BTreeMap<&LocalSequence, Vec<&Key>> {
-        let mut counters: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for key in &self.keys {
-            if let Source::Local(sequence) = &key.source {
-                counters.entry(sequence).or_default().push(key);
-            }
+        f.write_str(&self.table)?;
+        if !self.column.is_empty() {
+            write!(f, ".{}", self.column)?;
         }
-        counters
+        Ok(())
     }
 }

@@ -11,11 +11,12 @@ use highwater_common::sequence::{Scopes, TokenName};
 use highwater_common::trust;
 use highwater_common::wire::PutTokenBody;
 use tokio::sync::OnceCell;
+use tokio_postgres::error::SqlState;
 
 use super::error::{Error, Finding};
-use super::keys::Survey;
-use super::shard::Transaction;
-use super::sql::{array, literal, statement_timeout};
+use super::shard::{End, Shard, Transaction};
+use super::sql::{self, array, literal, statement_timeout};
+use super::survey::Survey;
 
 const SECTION: &str = "docs/reference/shards.md#the-link-to-the-cluster";
 const DEFAULT_PORT: u16 = 5432;
@@ -221,13 +222,27 @@ async fn probe_node(
     node: usize,
     sequences: &[&str],
 ) -> Result<Result<String, String>, Error> {
+    // With the routines of release 0.7.0, only a role that may lease can probe.
+    let setup = &transaction.shard().setup;
+    let function = if setup.needs_record {
+        "inspect_node"
+    } else {
+        "probe_node"
+    };
     let query = format!(
-        "SAVEPOINT probe; {}; SELECT to_json(highwater.probe_node({node}, {}, true))",
+        "SAVEPOINT probe; {}; SELECT to_json(highwater.{function}({node}, {}, true))",
         statement_timeout(PROBE_WAIT),
         array(sequences)
     );
     let result = match transaction.read::<String>(&query).await {
         Ok(cluster) => Ok(cluster.concat()),
+        // The role has failed to create the function's permit.
+        Err(error) if error.has_state(&[SqlState::CHECK_VIOLATION]) => {
+            let role = &setup.role;
+            let what = format!("the role {role} may not test the link to the cluster");
+            let hint = format!("run GRANT USAGE ON FOREIGN SERVER highwater TO {role};");
+            return Err(Finding::new(what, hint).on(transaction.shard()).into());
+        }
         Err(Error::Sql {
             message,
             state: Some(_),
@@ -269,6 +284,29 @@ impl<'a> Linker<'a> {
         })
     }
 
+    /// Fails if a shard still reaches another cluster, which would keep granting the same ids.
+    pub(super) async fn require_no_other_cluster(&self, shard: &Shard) -> Result<(), Error> {
+        if shard.setup.server.is_none() {
+            return Ok(());
+        }
+        let work = async |transaction: Transaction<'_>| {
+            // The routines may be damaged or missing. The rollback removes them again.
+            transaction.execute(&sql::install()).await?;
+            self.require_same_cluster(transaction).await
+        };
+        Box::pin(shard.transaction(End::Rollback, work)).await
+    }
+
+    /// Fails if the shard's present addresses reach another cluster, and not this one.
+    async fn require_same_cluster(&self, transaction: Transaction<'_>) -> Result<(), Error> {
+        let probe = Probe::run(transaction).await?;
+        if probe.clusters.values().any(|it| *it == self.cluster) {
+            return Ok(());
+        }
+        let same = probe.require_cluster(&self.cluster);
+        Ok(same.map_err(|problem| problem.on(transaction.shard()))?)
+    }
+
     /// Creates or updates a shard's link, and proves that it works. Returns the warnings.
     pub(super) async fn link(
         &self,
@@ -284,12 +322,7 @@ impl<'a> Linker<'a> {
                 .iter()
                 .any(|(name, it)| current.get(name) != it.as_ref())
             {
-                let before = Probe::run(transaction).await?;
-                if !before.clusters.values().any(|it| *it == self.cluster) {
-                    before
-                        .require_cluster(&self.cluster)
-                        .map_err(|it| it.on(shard))?;
-                }
+                self.require_same_cluster(transaction).await?;
             }
         }
         let options = literal(serde_json::json!(options));

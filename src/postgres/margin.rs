@@ -6,20 +6,28 @@
 //!
 //! The rules are those of "First ids" in docs/reference/shards.md.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use highwater_common::sequence::{NUMBER_SAFE_MAX, Settings};
 use serde::Deserialize;
 
+use super::keys::LocalSequence;
+use super::shard::ShardId;
 use crate::import::margin::largest_size;
 
 const DEFAULT_MARGIN: u64 = 1_000_000;
 /// The default margin is at most this fraction of the largest one, so 10% of the remaining ids.
 const DEFAULT_MARGIN_DIVISOR: u64 = 5;
 
+/// The shard and the number of a local sequence.
+pub(super) type CounterId = (ShardId, u32);
+
 /// A local sequence. Its numbers are below 2^63, so the sum of two cannot overflow.
 #[derive(Debug, Clone, Copy, Deserialize)]
 pub(super) struct Counter {
+    #[serde(skip)]
+    id: CounterId,
     /// The latest value, including cached ones.
     value: u64,
     increment: u64,
@@ -31,6 +39,10 @@ pub(super) struct Counter {
 }
 
 impl Counter {
+    pub(super) fn with_id(self, id: CounterId) -> Self {
+        Self { id, ..self }
+    }
+
     /// Returns the last id of the block that starts at `value`.
     fn block_end(&self, value: u64) -> u64 {
         value + self.increment - 1
@@ -70,10 +82,42 @@ pub(super) struct Limits {
     /// The shared sequence must grant only higher ids.
     pub(super) mark: u64,
     pub(super) first_id: u64,
-    /// The new maximum of each counter.
-    pub(super) caps: Vec<u64>,
+    /// The highest id that fits both the shared sequence and all keys.
+    pub(super) max_value: u64,
+    pub(super) caps: BTreeMap<CounterId, Cap>,
     /// Whether a shard has stored local ids where the shared sequence has already granted some.
     pub(super) overlaps: bool,
+}
+
+/// The new maximum of a counter.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Cap {
+    counter: Counter,
+    max_value: u64,
+}
+
+impl Limits {
+    pub(super) fn cap_of(&self, shard: ShardId, sequence: &LocalSequence) -> Option<u64> {
+        Some(self.caps.get(&(shard, sequence.oid))?.max_value)
+    }
+
+    /// Returns the number of ids that a sequence has left below its present maximum.
+    pub(super) fn room_now(&self, shard: ShardId, sequence: &LocalSequence) -> Option<u64> {
+        let counter = self.caps.get(&(shard, sequence.oid))?.counter;
+        Some(
+            sequence
+                .max_value
+                .unsigned_abs()
+                .saturating_sub(counter.value),
+        )
+    }
+
+    /// Returns the fewest ids that a counter will have left below its cap.
+    pub(super) fn smallest_room(&self) -> Option<u64> {
+        let caps = self.caps.values();
+        caps.map(|it| it.max_value.saturating_sub(it.counter.value))
+            .min()
+    }
 }
 
 /// The reason why the ids cannot be divided.
@@ -118,14 +162,20 @@ impl Usage {
         let grows = !has_granted && recorded_limit < new_limit - margin / 2;
         let has_passed = |counter: &Counter| counter.block_end(counter.value) >= recorded_limit;
 
-        let mut caps = Vec::new();
+        let mut caps = BTreeMap::new();
         let mut highest_local_id = self.highest_id();
         for counter in &self.counters {
             // No cap can keep a counter below a limit that it has already passed.
             let is_raised = grows || has_passed(counter);
             let cap = counter.cap(if is_raised { new_limit } else { recorded_limit });
             highest_local_id = highest_local_id.max(counter.block_end(cap));
-            caps.push(cap);
+            caps.insert(
+                counter.id,
+                Cap {
+                    counter: *counter,
+                    max_value: cap,
+                },
+            );
         }
         let mark = match highest_local_id {
             0 => 0,
@@ -149,6 +199,7 @@ impl Usage {
             settings,
             mark,
             first_id,
+            max_value,
             caps,
             overlaps: has_granted && local_ids.any(|id| id >= settings.start().max(1)),
         })
@@ -186,15 +237,27 @@ impl Usage {
         if self.counters.is_empty() && self.stand_in_id.is_none() {
             return 0;
         }
+        self.margin_above(self.highest_id(), max_value, requested)
+    }
+
+    /// Returns the size of a margin above this id.
+    pub(super) fn margin_above(
+        &self,
+        id: u64,
+        max_value: u64,
+        requested: Option<NonZeroU64>,
+    ) -> u64 {
+        let max_value = max_value.min(self.column_max);
         let ids = Settings::new(0, 1, max_value, Settings::MAX_LEASE_DEFAULT);
-        let largest = ids.map_or(0, |ids| largest_size(&ids, self.highest_id()));
+        let largest = ids.map_or(0, |ids| largest_size(&ids, id));
         match requested {
             Some(requested) => requested.get().min(largest),
             None => DEFAULT_MARGIN.min(largest / DEFAULT_MARGIN_DIVISOR),
         }
     }
 
-    fn max_value(&self) -> u64 {
+    /// Returns the maximum of a new shared sequence.
+    pub(super) fn max_value(&self) -> u64 {
         // Different maximums are the ends of the shards' own ranges, which no longer apply.
         let maximums = self.counters.iter().map(|counter| counter.max_value);
         let is_common = maximums.clone().min() == maximums.clone().max();
@@ -235,7 +298,8 @@ mod tests {
     const BIGINT_MAX: u64 = u64::MAX / 2;
 
     fn usage(counters: &[(u64, u64)], column_max: u64) -> Usage {
-        let counter = |&(value, increment)| Counter {
+        let counter = |(&(value, increment), oid)| Counter {
+            id: (ShardId::default(), oid),
             value,
             increment,
             max_value: column_max,
@@ -243,10 +307,14 @@ mod tests {
             has_blocks: false,
         };
         Usage {
-            counters: counters.iter().map(counter).collect(),
+            counters: counters.iter().zip(0..).map(counter).collect(),
             stand_in_id: None,
             column_max,
         }
+    }
+
+    fn caps(limits: &Limits) -> Vec<u64> {
+        limits.caps.values().map(|cap| cap.max_value).collect()
     }
 
     #[test]
@@ -256,7 +324,7 @@ mod tests {
             .unwrap();
 
         assert_eq!(limits.first_id, 1_005_001);
-        assert_eq!(limits.caps, [1_005_000; 2]);
+        assert_eq!(caps(&limits), [1_005_000; 2]);
         assert_eq!(limits.settings.max_value(), NUMBER_SAFE_MAX);
     }
 
@@ -290,8 +358,8 @@ mod tests {
         };
 
         assert_eq!(
-            (late(900_000).overlaps, late(900_000).caps),
-            (false, first.caps)
+            (late(900_000).overlaps, caps(&late(900_000))),
+            (false, caps(&first))
         );
         assert_eq!(
             (late(1_200_000).overlaps, late(1_200_000).first_id),
@@ -315,7 +383,7 @@ mod tests {
             let limits = usage.limits(shared, NonZeroU64::new(margin)).unwrap();
 
             let block_start = limits.first_id + 1 - limits.settings.increment().get();
-            for (counter, cap) in usage.counters.iter().zip(limits.caps) {
+            for (counter, cap) in usage.counters.iter().zip(caps(&limits)) {
                 prop_assert!(counter.value <= cap && counter.block_end(cap) < block_start);
             }
         }

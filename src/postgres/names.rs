@@ -20,11 +20,28 @@ const READABLE_LENGTH: usize = 100;
 /// The names that keys have so far.
 #[derive(Debug, Default)]
 pub(super) struct Names<'a> {
+    /// The start of each new name, which separates the sequences of two applications.
+    prefix: String,
     by_path: BTreeMap<[&'a str; 3], BTreeSet<SequenceName>>,
     in_any_schema: BTreeMap<[&'a str; 2], BTreeSet<SequenceName>>,
 }
 
 impl<'a> Names<'a> {
+    pub(super) fn new(prefix: String) -> Self {
+        Self {
+            prefix,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the name for a new sequence, and then those that an import would have given it.
+    pub(super) fn candidates(&self, sequence: &LocalSequence, keys: &[&Key]) -> Vec<SequenceName> {
+        let names = unprefixed_candidates(sequence, keys).into_iter();
+        let names = names.map(|name| format!("{}{name}", self.prefix));
+        let valid = |name: String| name.parse().or_else(|_| valid_name(&name).parse()).ok();
+        names.filter_map(valid).collect()
+    }
+
     pub(super) fn record(&mut self, key: &'a Key, name: &SequenceName) {
         let by_path = self.by_path.entry(key.path());
         by_path.or_default().insert(name.clone());
@@ -50,7 +67,7 @@ impl<'a> Names<'a> {
         }
         // The converted shards may not be listed.
         if names.is_empty() {
-            let candidates = candidates(sequence, keys);
+            let candidates = self.candidates(sequence, keys);
             let found = candidates.iter().find(|name| existing.contains_key(name));
             names.extend(found.or(candidates.first()).cloned());
         }
@@ -70,22 +87,25 @@ impl<'a> Names<'a> {
     }
 }
 
-/// Returns the name for a new sequence, and then those that an import would have given it.
-pub(super) fn candidates(sequence: &LocalSequence, keys: &[&Key]) -> Vec<SequenceName> {
+/// Returns the name that a key with a sequence of its own gets without a prefix.
+pub(super) fn usual_name(key: &Key) -> String {
+    valid_name(&format!("{}_{}_seq", key.table, key.column))
+}
+
+fn unprefixed_candidates(sequence: &LocalSequence, keys: &[&Key]) -> [String; 3] {
     let mut own: Vec<_> = keys.iter().filter(|key| !key.is_inherited).collect();
     // The sequence belongs to a partition or a child table.
     if own.is_empty() {
         own.extend(keys);
     }
     let base = match own.as_slice() {
-        [key] => format!("{}_{}_seq", key.table, key.column),
-        _ => sequence.name.clone(),
+        [key] => usual_name(key),
+        _ => valid_name(&sequence.name),
     };
     let imported = format!("{}.{}", sequence.schema, sequence.name);
     let imported = imported.replace(|it| !is_plain(it) && !matches!(it, '.' | ':'), "_");
     let unqualified = imported.strip_prefix("public.").unwrap_or(&imported);
-    let names = [&valid_name(&base), unqualified, &imported];
-    names.iter().filter_map(|name| name.parse().ok()).collect()
+    [base, unqualified.to_owned(), imported]
 }
 
 fn is_plain(character: char) -> bool {

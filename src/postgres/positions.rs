@@ -1,12 +1,13 @@
-//! Reads the highest stored ids of a shard, and the positions of its local sequences.
+//! Reads the highest stored and leased ids of a shard, and the positions of its local sequences.
 
+use highwater_common::sequence::SequenceName;
 use tokio_postgres::error::SqlState;
 
 use super::error::{Error, Finding};
 use super::keys::{Key, LocalSequence};
 use super::margin::Counter;
 use super::shard::Shard;
-use super::sql::{identifier, literal};
+use super::sql::{self, identifier, literal};
 
 /// The number of a table's highest ids that show whether each value of its sequence is one id.
 const SAMPLED_IDS: usize = 10;
@@ -26,17 +27,35 @@ pub(super) async fn stored_id(shard: &Shard, keys: &[&Key]) -> Result<u64, Error
             i64::MAX,
             key.relation
         );
-        let found = shard.read(&query).await.map_err(|error| {
-            if !error.has_state(&[SqlState::INSUFFICIENT_PRIVILEGE]) {
-                return error;
-            }
-            let hint = "connect as a role that can read all rows; with FORCE ROW LEVEL SECURITY, \
-                it needs BYPASSRLS";
-            Finding::new(error.to_string(), hint).into()
-        })?;
+        let found = shard.read(&query).await.map_err(explain_denial)?;
         highest = found.into_iter().fold(highest, u64::max);
     }
     Ok(highest)
+}
+
+/// Returns the highest id that a buffer has leased, or 0. The registers keep it after a restart, a
+/// discard and the deletion of the rows. A value above `max_value` is not an id.
+pub(super) async fn held_id(
+    shard: &Shard,
+    name: &SequenceName,
+    max_value: u64,
+) -> Result<u64, Error> {
+    let query = sql::HELD_ID.replace("$1::", &format!("{}::", literal(name)));
+    let ids: Vec<u64> = shard.read(&query).await.map_err(explain_denial)?;
+    Ok(ids
+        .into_iter()
+        .filter(|id| *id <= max_value)
+        .max()
+        .unwrap_or(0))
+}
+
+fn explain_denial(error: Error) -> Error {
+    if !error.has_state(&[SqlState::INSUFFICIENT_PRIVILEGE]) {
+        return error;
+    }
+    let hint = "connect as a role that can read all rows and sequences, such as a member of \
+        pg_read_all_data; with row security, it needs BYPASSRLS";
+    Finding::new(error.to_string(), hint).into()
 }
 
 /// Reads a local sequence, which supplies these keys.
@@ -66,8 +85,10 @@ pub(super) async fn counter(
         sequence.relation,
         literal(&sequence.relation)
     );
-    shard.read(&query).await?.pop().ok_or_else(|| {
+    let counter: Option<Counter> = shard.read(&query).await.map_err(explain_denial)?.pop();
+    let counter = counter.ok_or_else(|| {
         let what = format!("{} was dropped", sequence.relation);
-        Finding::new(what, "run the command again").on(shard).into()
-    })
+        Finding::new(what, "run the command again").on(shard)
+    })?;
+    Ok(counter.with_id((shard.id, sequence.oid)))
 }

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use super::error::{Error, Finding};
 use super::keys::Key;
+use super::plan::{Part, PlannedSequence};
+use super::selection::Selection;
 use super::shard::{Shard, Transaction};
 use super::sql::{array, literal, statement_timeout};
+use super::survey::Survey;
 
 /// The time for testing all roles of a shard, each of which may connect to a node.
 const ALL_ROLES_WAIT: Duration = Duration::from_secs(300);
@@ -14,12 +17,41 @@ const ALL_ROLES_WAIT: Duration = Duration::from_secs(300);
 /// The tables of one shard that lease ids, each with the name of its sequence.
 #[derive(Debug, Default)]
 pub(super) struct Tables<'a> {
-    pub(super) buffered: Vec<(&'a Key, &'a str)>,
+    buffered: Vec<(&'a Key, &'a str)>,
     /// For these, each role connects to a node itself.
-    pub(super) unbuffered: Vec<(&'a Key, &'a str)>,
+    unbuffered: Vec<(&'a Key, &'a str)>,
 }
 
 impl<'a> Tables<'a> {
+    /// Returns the selected tables of a shard that are converted.
+    pub(super) fn converted(survey: &'a Survey, selection: &Selection) -> Self {
+        let mut tables = Self::default();
+        for (key, name) in survey
+            .converted()
+            .filter(|(key, _)| selection.includes(key))
+        {
+            match survey.buffers.get(name) {
+                Some(_) => tables.buffered.push((key, name)),
+                None => tables.unbuffered.push((key, name)),
+            }
+        }
+        tables
+    }
+
+    /// Returns the tables of a shard that will be converted.
+    pub(super) fn planned(sequences: &'a [PlannedSequence<'a>], shard: &Shard) -> Self {
+        let mut tables = Self::default();
+        for PlannedSequence { group, decision } in sequences {
+            let keys = group.part(shard).into_iter().flat_map(Part::keys);
+            let keys = keys.map(|key| (key, group.name.as_str()));
+            match decision.mode {
+                Some(_) => tables.buffered.extend(keys),
+                None => tables.unbuffered.extend(keys),
+            }
+        }
+        tables
+    }
+
     pub(super) fn sequences(&self) -> Vec<&'a str> {
         let names = self
             .buffered

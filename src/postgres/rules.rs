@@ -1,4 +1,4 @@
-//! The rules that both `convert` and `check` apply to the keys of the shards.
+//! The rules about keys and sequences that only the operator can restore.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use highwater_common::sequence::SequenceName;
 use highwater_common::wire::SequenceStatusBody;
 
 use super::error::Finding;
-use super::keys::{Key, Source, Survey};
+use super::keys::{Key, Source};
 use super::selection::Selection;
 use super::shard::Shard;
-use crate::import::existing::value;
+use super::survey::Survey;
 
 pub(super) const CONVERT_HINT: &str = "run `highwater postgres convert` on all shards";
-const REPAIR: &str = "docs/reference/shards.md#repair-a-key";
+pub(super) const REPAIR: &str = "docs/reference/shards.md#repair-a-key";
 
 /// Returns a problem for each key whose shards do not or cannot share one sequence.
 pub(super) fn disagreements(surveys: &[Survey], selection: &Selection) -> Vec<Finding> {
@@ -35,7 +35,9 @@ pub(super) fn disagreements(surveys: &[Survey], selection: &Selection) -> Vec<Fi
         for (shard, key) in keys {
             let difference = match (key.source.skip_reason(), key.shared_sequence()) {
                 (Some(reason), _) => reason.to_owned(),
-                (None, Some(name)) if key.source != other.source => format!("it uses {name}"),
+                (None, Some(name)) if Some(name) != other.shared_sequence() => {
+                    format!("it uses {name}")
+                }
                 (None, _) => continue,
             };
             let expected = other.shared_sequence().unwrap_or("a local sequence");
@@ -53,31 +55,6 @@ pub(super) fn sequence_name(key: &Key, name: &str) -> Result<SequenceName, Findi
         let what = format!("the default of {key} is invalid: {error}");
         Finding::new(what, format!("correct the name; see {REPAIR}"))
     })
-}
-
-/// Fails if the cluster could grant an id that a converted key has already stored. The caller must
-/// read the sequence after the stored id, because both rise.
-pub(super) fn require_covered(
-    name: &SequenceName,
-    found: Option<&SequenceStatusBody>,
-    stored_id: u64,
-) -> Result<(), Finding> {
-    if stored_id == 0 {
-        return Ok(());
-    }
-    let Some(found) = found else {
-        return Err(Finding::new(
-            format!("rows have ids of the sequence {name}, which this cluster lacks"),
-            "check --url; if the cluster was lost, see docs/operate/backup.md",
-        ));
-    };
-    if found.next.is_some_and(|next| value(next) <= stored_id) {
-        return Err(Finding::new(
-            format!("the stored id {stored_id} is above the mark of the sequence {name}"),
-            "if this is the shards' cluster, see docs/reference/shards.md#load-rows-with-their-ids",
-        ));
-    }
-    Ok(())
 }
 
 /// Fails if the sequence is retired.

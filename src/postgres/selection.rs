@@ -1,11 +1,12 @@
 //! Selects keys by the options `--table` and `--skip`.
 
 use super::error::Finding;
-use super::keys::{Key, Survey};
+use super::keys::Key;
 use super::sql::identifier;
+use super::survey::Survey;
 
 /// The tables that a command covers. A pattern is `TABLE`, `SCHEMA.TABLE` or `SCHEMA.*`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Selection {
     /// Empty for all tables.
     pub(crate) tables: Vec<String>,
@@ -27,7 +28,9 @@ impl Selection {
         let patterns = self.tables.iter().chain(&self.skipped);
         let unmatched = patterns.filter(|pattern| matching(pattern, surveys).next().is_none());
         let problem = |pattern| {
-            let what = format!("no shard has a table {pattern} with an integer key");
+            let what = format!(
+                "no shard has a table {pattern} with an integer key, or a sequence with that name"
+            );
             Finding::new(what, "check the name and its letter case")
         };
         unmatched.map(problem).collect()

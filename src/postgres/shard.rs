@@ -31,29 +31,38 @@ const LOCK_WAIT: Duration = Duration::from_secs(30);
 const SETTINGS: &str = "SET LOCAL search_path = pg_catalog, pg_temp;
     SET LOCAL standard_conforming_strings = on; SET LOCAL quote_all_identifiers = off;
     SET LOCAL row_security = off; SET LOCAL jit = off; SET LOCAL statement_timeout = 0;
-    SET LOCAL highwater.guard = off";
+    SET LOCAL TimeZone = UTC; SET LOCAL DateStyle = ISO; SET LOCAL highwater.guard = off";
 
 fn begin() -> String {
     let lock_timeout = sql::lock_timeout(LOCK_WAIT);
     format!("BEGIN ISOLATION LEVEL READ COMMITTED; {SETTINGS}; {lock_timeout}")
 }
 
+/// Only its source identifies a stand-in, because the released scripts install it without a record.
 const SETUP: &str = "SELECT json_build_object(
     'version', current_setting('server_version_num')::integer,
     'role', quote_ident(current_user),
     'is_replica', pg_is_in_recovery(),
     'identity', concat(extract(epoch FROM pg_postmaster_start_time()), ' ', current_database()),
-    'has_routines', to_regproc('highwater.is_shard') IS NOT NULL,
-    'has_stand_in', EXISTS (SELECT FROM pg_proc
-        WHERE oid = to_regprocedure('highwater.next_id(text)') AND prosrc ~ 'local_ids'),
-    'has_guard', (SELECT count(*) = 2 FROM pg_event_trigger
-        WHERE evtname ~ '^highwater_(save|check)_defaults$' AND evtenabled IN ('O', 'A')),
+    'location', (SELECT system_identifier || '/' || oid FROM pg_control_system(), pg_database
+        WHERE datname = current_database()),
+    'has_routines', 'is_shard' = ANY (routines),
+    'has_next_id', 'next_id' = ANY (routines),
+    'has_settings', 'settings' = ANY (routines),
+    'needs_record', 'inspect_node' = ANY (routines),
+    'has_stand_in', has_stand_in,
+    'has_guard', (SELECT count(*) = 2 + ('inspect_node' = ANY (routines))::integer
+        FROM pg_event_trigger WHERE evtenabled IN ('O', 'A')
+        AND evtname ~ '^highwater_(save_defaults|check_defaults|protect_schema)$'),
     'server', (SELECT coalesce((SELECT json_object_agg(option_name, option_value)
         FROM pg_options_to_table(srvoptions)), '{}') FROM pg_foreign_server
         WHERE srvname = 'highwater'),
     'free_locks', current_setting('max_locks_per_transaction')::bigint
         * current_setting('max_connections')::bigint
-        - (SELECT count(*) FROM pg_class WHERE relkind IN ('r', 'p', 'S')))";
+        - (SELECT count(*) FROM pg_class WHERE relkind IN ('r', 'p', 'S')))
+    FROM (SELECT coalesce(array_agg(proname::text), '{}') AS routines,
+            bool_or(proname = 'next_id' AND prosrc ~ 'local_ids') IS TRUE AS has_stand_in
+        FROM pg_proc JOIN pg_namespace n ON n.oid = pronamespace AND nspname = 'highwater') AS own";
 
 /// The state of a database when the command connected to it.
 #[derive(Debug, Default, Deserialize)]
@@ -62,9 +71,16 @@ pub(super) struct Setup {
     /// The connected role's quoted name.
     pub(super) role: String,
     is_replica: bool,
-    identity: String,
+    /// This differs between any two running databases, also between clones of the same files.
+    pub(super) identity: String,
+    /// The numbers of the server and the database, which a restart does not change.
+    pub(super) location: String,
     /// Whether `convert` has run in this database or in its original.
     pub(super) has_routines: bool,
+    pub(super) has_next_id: bool,
+    pub(super) has_settings: bool,
+    /// Whether the routines are those of a release that keeps records.
+    pub(super) needs_record: bool,
     pub(super) has_stand_in: bool,
     pub(super) has_guard: bool,
     /// The options of the foreign server, if it exists.
@@ -74,8 +90,13 @@ pub(super) struct Setup {
 }
 
 impl Setup {
+    /// Returns the major release of PostgreSQL.
+    pub(super) fn release(&self) -> u32 {
+        self.version / 10_000
+    }
+
     fn version_warning(&self) -> Option<Finding> {
-        let release = self.version / 10_000;
+        let release = self.release();
         (release > NEWEST_TESTED_RELEASE).then(|| {
             let what = format!(
                 "PostgreSQL {release} is untested, so a buffer may repeat ids after a crash of one \
@@ -178,6 +199,13 @@ impl Shard {
     /// it waits for this process.
     pub(super) async fn execute(&self, sql: &str, end: End) -> Result<(), Error> {
         self.batch(sql, end).await.map(drop)
+    }
+
+    /// Runs statements in a transaction that stays open until the connection closes.
+    pub(super) async fn begin_with(&self, sql: &str) -> Result<(), Error> {
+        Transaction(self)
+            .execute(&format!("{};\n{sql}", begin()))
+            .await
     }
 
     async fn batch(&self, sql: &str, end: End) -> Result<Vec<SimpleQueryMessage>, Error> {

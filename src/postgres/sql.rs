@@ -1,10 +1,17 @@
 //! The scripts that run on a shard, and the quoting of values in statements.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
+use super::keys::KeyPath;
+
 pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequence_uses.sql");
 pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");
+pub(super) const CONSTRAINTS: &str = include_str!("../../clients/postgres/constraints.sql");
+pub(super) const REGISTERS: &str = include_str!("../../clients/postgres/registers.sql");
+pub(super) const HELD_ID: &str = include_str!("../../clients/postgres/held_id.sql");
+const ROUTINES: &str = include_str!("../../clients/postgres/routines.sql");
 const KEYS: &str = include_str!("../../clients/postgres/keys.sql");
 const FUNCTION: &str = include_str!("../../clients/postgres/highwater.sql");
 const SWITCH_RULES: &str = include_str!("../../clients/postgres/switch_rules.sql");
@@ -19,14 +26,26 @@ fn expand(script: &str) -> String {
     script.replace("{next_id_call}", NEXT_ID_CALL)
 }
 
-/// Returns the query for the keys of all tables.
-pub(super) fn keys() -> String {
-    expand(KEYS).replace("$1::", "NULL::")
+/// Returns the query for the keys of all tables, including these columns even if they have no default.
+pub(super) fn keys<'a>(recorded: impl Iterator<Item = &'a KeyPath>) -> String {
+    let columns = array(recorded.map(|path| path.join(".")));
+    (expand(KEYS).replace("$1::", "NULL::")).replace("$2::", &format!("{columns}::"))
+}
+
+/// Returns the query for the routines that `install` defines. The schema may also have others.
+pub(super) fn routines() -> String {
+    let script = install();
+    let definitions = ["FUNCTION highwater.", "PROCEDURE highwater."].into_iter();
+    let rests = definitions.flat_map(|start| script.split(start).skip(1));
+    let names: BTreeSet<_> = rests
+        .filter_map(|rest| rest.split(['(', ' ']).next())
+        .collect();
+    ROUTINES.replace("$1::", &format!("{}::", array(names)))
 }
 
 /// Returns the statements that create or upgrade all routines.
 pub(super) fn install() -> String {
-    let keys = literal(expand(KEYS));
+    let keys = literal(expand(KEYS).replace("$2::", "'{}'::"));
     let guard = expand(GUARD);
     format!(
         "SELECT pg_advisory_xact_lock(hashtextextended('highwater install', 0));
@@ -35,7 +54,7 @@ pub(super) fn install() -> String {
          CREATE OR REPLACE FUNCTION highwater.keys(oid[]) RETURNS SETOF jsonb
          LANGUAGE sql STABLE SET search_path FROM CURRENT SET jit = off AS {keys};
          {guard}
-         CALL highwater.match_owners();
+         CALL highwater.restore_objects();
          GRANT EXECUTE ON ALL ROUTINES IN SCHEMA highwater TO PUBLIC;"
     )
 }

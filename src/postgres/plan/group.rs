@@ -1,27 +1,41 @@
-//! The keys that share one sequence, and the decision about that sequence.
+//! Groups the keys of all shards by their shared sequence.
 
-use highwater_client::{Client, Consistency};
-use highwater_common::sequence::{SequenceName, Settings};
-use highwater_common::wire::{ImportBody, ProblemCode, SequenceStatusBody};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::Options;
-use crate::import::existing::value;
-use crate::postgres::buffer::{Buffer, Mode};
+use highwater_client::Client;
+use highwater_common::sequence::SequenceName;
+
+use super::Wanted;
+use crate::import::existing;
+use crate::postgres::buffer::Buffer;
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::keys::{Key, LocalSequence, Survey};
-use crate::postgres::margin::{Conflict, Counter, Limits, Series, Usage};
-use crate::postgres::shard::each;
-use crate::postgres::{positions, rules};
+use crate::postgres::keys::{Key, LocalSequence, Source};
+use crate::postgres::names::Names;
+use crate::postgres::record::SequenceRecord;
+use crate::postgres::rules;
+use crate::postgres::shard::Shard;
+use crate::postgres::survey::Survey;
 
-/// The `max_lease` of a new sequence. A reserve is one range, so this covers 15 minutes of 80,000
-/// inserts per second.
-const LARGEST_RESERVE: u64 = 100_000_000;
+/// The highest id that PostgreSQL can store in an integer column.
+const BIGINT_MAX: u64 = i64::MAX.unsigned_abs();
 
 /// The keys that share one sequence, on all shards.
 #[derive(Debug)]
 pub(in crate::postgres) struct Group<'a> {
     pub(in crate::postgres) name: SequenceName,
     pub(in crate::postgres) parts: Vec<Part<'a>>,
+    pub(in crate::postgres) scope: Scope,
+}
+
+/// The reason why a command compares a sequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::postgres) enum Scope {
+    /// It has only a buffer. Either code calls it, or its table is gone.
+    Keyless,
+    /// Its keys are not selected, but a new token would also let them lease.
+    Unselected,
+    Selected,
 }
 
 /// The keys of a group on one shard.
@@ -29,97 +43,79 @@ pub(in crate::postgres) struct Group<'a> {
 pub(in crate::postgres) struct Part<'a> {
     pub(in crate::postgres) survey: &'a Survey,
     pub(in crate::postgres) buffer: Option<&'a Buffer>,
+    pub(in crate::postgres) record: Option<&'a SequenceRecord>,
+    /// The keys that have the shared default, or have lost it.
     pub(in crate::postgres) converted: Vec<&'a Key>,
-    pub(in crate::postgres) counters: Vec<(&'a LocalSequence, Vec<&'a Key>)>,
+    pub(in crate::postgres) locals: Vec<Local<'a>>,
 }
 
-/// The changes for a group, given the present positions of its counters.
+/// A local sequence and the keys that it supplies.
 #[derive(Debug)]
-pub(in crate::postgres) struct Decision {
-    pub(in crate::postgres) limits: Limits,
-    /// The entry that creates or advances the sequence, if it needs either.
-    pub(in crate::postgres) import: Option<ImportBody>,
-    /// `None` leaves the ranges to each connection.
-    pub(in crate::postgres) mode: Option<Mode>,
-    /// Whether `mode` also replaces the setting of an existing buffer.
-    replaces_mode: bool,
-    pub(super) is_new: bool,
+pub(in crate::postgres) struct Local<'a> {
+    pub(in crate::postgres) sequence: &'a LocalSequence,
+    pub(in crate::postgres) keys: Vec<&'a Key>,
 }
 
-impl Decision {
-    pub(in crate::postgres) fn increment(&self) -> u64 {
-        self.limits.settings.increment().get()
+impl<'a> Part<'a> {
+    pub(in crate::postgres) fn shard(&self) -> &'a Shard {
+        &self.survey.shard
     }
 
-    /// Returns the setting for a shard whose buffer must be created or changed.
-    pub(in crate::postgres) fn change_of(&self, part: &Part<'_>) -> Option<Mode> {
-        let Some(buffer) = part.buffer else {
-            return self.mode;
-        };
-        let mode = self
-            .mode
-            .filter(|_| self.replaces_mode)
-            .unwrap_or(buffer.mode);
-        (mode != buffer.mode || self.increment() != buffer.increment).then_some(mode)
-    }
-}
-
-impl Part<'_> {
-    pub(in crate::postgres) fn keys(&self) -> impl Iterator<Item = &Key> {
-        let local = self.counters.iter().flat_map(|(_, keys)| keys);
+    pub(in crate::postgres) fn keys(&self) -> impl Iterator<Item = &'a Key> {
+        let local = self.locals.iter().flat_map(|it| &it.keys);
         local.chain(&self.converted).copied()
+    }
+
+    pub(in crate::postgres) fn lost_keys(&self) -> impl Iterator<Item = &'a Key> {
+        let keys = self.converted.iter().copied();
+        keys.filter(|key| matches!(key.source, Source::Lost { .. }))
     }
 
     /// Returns whether keys on this shard take their ids from the stand-in.
     pub(in crate::postgres) fn uses_stand_in(&self) -> bool {
-        !self.converted.is_empty() && self.survey.shard.setup.has_stand_in
+        !self.converted.is_empty() && self.shard().setup.has_stand_in
     }
 
     /// Returns whether keys on this shard take their ids from the cluster.
-    fn is_leasing(&self) -> bool {
-        !self.converted.is_empty() && !self.survey.shard.setup.has_stand_in
+    pub(super) fn is_leasing(&self) -> bool {
+        !self.converted.is_empty() && !self.shard().setup.has_stand_in
     }
 
-    /// Returns the local sequences, and the highest id of the converted keys.
-    async fn read(&self) -> Result<(Vec<Counter>, u64), Error> {
-        let shard = &self.survey.shard;
-        let stored_id = positions::stored_id(shard, &self.converted).await?;
-        let mut counters = Vec::new();
-        for (sequence, keys) in &self.counters {
-            counters.push(positions::counter(shard, sequence, keys).await?);
-        }
-        Ok((counters, stored_id))
+    /// Returns whether `convert` or the scripts have chosen the sequence for this shard.
+    pub(super) fn knows_sequence(&self) -> bool {
+        !self.converted.is_empty() || self.buffer.is_some() || self.record.is_some()
     }
 }
 
 impl<'a> Group<'a> {
-    pub(super) fn new(name: &SequenceName) -> Self {
+    fn new(name: &SequenceName) -> Self {
         Self {
             name: name.clone(),
             parts: Vec::new(),
+            scope: Scope::Keyless,
         }
     }
 
     /// Changes the part of this shard, which is created if it is missing.
-    pub(super) fn add(&mut self, survey: &'a Survey, change: impl FnOnce(&mut Part<'a>)) {
-        let is_its_part = |it: &&mut Part<'a>| it.survey.shard.id == survey.shard.id;
+    fn add(&mut self, survey: &'a Survey, scope: Scope, change: impl FnOnce(&mut Part<'a>)) {
+        self.scope = self.scope.max(scope);
+        let is_its_part = |it: &&mut Part<'a>| it.shard().id == survey.shard.id;
         if let Some(part) = self.parts.iter_mut().find(is_its_part) {
             return change(part);
         }
         let mut part = Part {
             survey,
             buffer: survey.buffers.get(self.name.as_str()),
+            record: survey.records.sequences.get(self.name.as_str()),
             converted: Vec::new(),
-            counters: Vec::new(),
+            locals: Vec::new(),
         };
         change(&mut part);
         self.parts.push(part);
     }
 
-    pub(in crate::postgres) fn part(&self, survey: &Survey) -> Option<&Part<'a>> {
-        self.parts
-            .iter()
-            .find(|it| it.survey.shard.id == survey.shard.id)
+    pub(in crate::postgres) fn part(&self, shard: &Shard) -> Option<&Part<'a>> {
+        self.parts.iter().find(|it| it.shard().id == shard.id)
     }
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Key> {
@@ -127,117 +123,82 @@ impl<'a> Group<'a> {
     }
 
     pub(super) fn column_max(&self) -> u64 {
-        self.keys()
-            .map(|key| key.max_value)
-            .fold(u64::MAX, u64::min)
-    }
-
-    /// Reads the shards and then the sequence, and decides.
-    pub(in crate::postgres) async fn decide(
-        &self,
-        client: &Client,
-        options: &Options,
-    ) -> Result<Decision, Error> {
-        let positions = each(&self.parts, Part::read).await?;
-        let found = match client
-            .reads(Consistency::Linearizable)
-            .status(&self.name)
-            .await
-        {
-            Ok(found) => Some(found),
-            Err(error)
-                if error.problem().is_some_and(|it| {
-                    ProblemCode::of(it) == Some(ProblemCode::UnknownSequence)
-                }) =>
-            {
-                None
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let found = found.as_ref();
-        found.map_or(Ok(()), rules::require_active)?;
-
-        let mut usage = Usage {
-            counters: Vec::new(),
-            stand_in_id: None,
-            column_max: self.column_max(),
-        };
-        for (part, (counters, stored_id)) in self.parts.iter().zip(positions) {
-            usage.counters.extend(counters);
-            if part.is_leasing() {
-                let covered = rules::require_covered(&self.name, found, stored_id);
-                covered.map_err(|problem| problem.on(&part.survey.shard))?;
-            } else if part.uses_stand_in() {
-                usage.stand_in_id = usage.stand_in_id.max(Some(stored_id));
-            }
-        }
-        let limits = usage.limits(found.and_then(series), options.margin);
-        let limits = limits.map_err(|conflict| self.explain(&conflict))?;
-        let is_time_based = found.is_some_and(|found| found.time.is_some());
-        let mode = match self.mode(found, options) {
-            Some(Mode::ReserveMs(_)) if is_time_based => Some(Mode::TIME_BASED),
-            mode => mode,
-        };
-        Ok(Decision {
-            import: self.import(found, &limits),
-            limits,
-            mode,
-            replaces_mode: options.mode.is_some() || is_time_based,
-            is_new: found.is_none(),
-        })
-    }
-
-    fn mode(&self, found: Option<&SequenceStatusBody>, options: &Options) -> Option<Mode> {
-        // A new shard follows the others.
-        let current = self.parts.iter().find_map(|part| part.buffer);
-        if let Some(mode) = options.mode.or(current.map(|buffer| buffer.mode)) {
-            return Some(mode);
-        }
-        // An application may rely on the order of a default that already works without a buffer.
-        if found.is_some() && self.parts.iter().any(Part::is_leasing) {
-            return None;
-        }
-        Some(Mode::DEFAULT)
-    }
-
-    fn import(&self, found: Option<&SequenceStatusBody>, limits: &Limits) -> Option<ImportBody> {
-        let entry = ImportBody::new(self.name.as_str(), limits.mark);
-        let Some(found) = found else {
-            return Some(ImportBody {
-                start: Some(limits.settings.start().into()),
-                increment: Some(limits.settings.increment().get().into()),
-                max_value: Some(limits.settings.max_value().into()),
-                max_lease: Some(LARGEST_RESERVE.into()),
-                ..entry
-            });
-        };
-        // A cached sequence can still grant ids below its mark, so only its start is a proof.
-        (limits.mark >= value(found.start).max(1)).then_some(entry)
-    }
-
-    fn explain(&self, conflict: &Conflict) -> Finding {
-        let name = &self.name;
-        match conflict {
-            Conflict::NoRoom {
-                highest_id,
-                max_value,
-            } => Finding::new(
-                format!("{name} has no ids left between {highest_id} and its maximum {max_value}"),
-                "widen its keys and sequences, or add --skip for its tables; see \
-                 docs/reference/shards.md#first-ids",
-            ),
-            Conflict::Blocks { size } => Finding::new(
-                format!("a shard may use blocks of {size} ids, but {name} has a smaller increment"),
-                "if each value is one id, set INCREMENT 1 on that shard's sequence",
-            ),
-        }
+        let maximums = self.keys().map(|key| key.max_value);
+        maximums.fold(BIGINT_MAX, u64::min)
     }
 }
 
-fn series(found: &SequenceStatusBody) -> Option<Series> {
-    let [start, increment, max_value] = [found.start, found.increment, found.max_value].map(value);
-    Some(Series {
-        settings: Settings::new(start, increment, max_value, Settings::MAX_LEASE_DEFAULT).ok()?,
-        high: found.high.map(value),
-    })
+/// Groups the keys and buffers by their shared sequence. Adds an obstacle for each key that has none.
+pub(super) async fn group_keys<'a>(
+    surveys: &'a [Survey],
+    client: &Client,
+    wanted: &Wanted,
+    obstacles: &mut Vec<Finding>,
+) -> Result<Vec<Group<'a>>, Error> {
+    let mut groups = BTreeMap::new();
+    let mut names = Names::new(wanted.prefix(surveys));
+    for survey in surveys {
+        for (key, name) in survey.converted() {
+            let is_selected = wanted.selection.includes(key);
+            let name = match rules::sequence_name(key, name) {
+                Ok(name) => name,
+                Err(problem) => {
+                    obstacles.extend(is_selected.then(|| problem.on(&survey.shard)));
+                    continue;
+                }
+            };
+            if is_selected && wanted.sequence.as_ref().is_some_and(|it| *it != name) {
+                let what = format!("{key} already uses the sequence {name}");
+                obstacles
+                    .push(Finding::new(what, "pass that name to --sequence").on(&survey.shard));
+            }
+            names.record(key, &name);
+            let scope = if is_selected {
+                Scope::Selected
+            } else {
+                Scope::Unselected
+            };
+            let group = groups.entry(name).or_insert_with_key(Group::new);
+            group.add(survey, scope, |part| part.converted.push(key));
+        }
+        for name in survey.buffers.keys().filter_map(|name| name.parse().ok()) {
+            let group = groups.entry(name).or_insert_with_key(Group::new);
+            group.add(survey, Scope::Keyless, |_| {});
+        }
+    }
+
+    let mut selected = select_locals(surveys, wanted);
+    let candidates = (selected.iter()).flat_map(|(_, it)| names.candidates(it.sequence, &it.keys));
+    let existing = existing::read(client, &candidates.collect::<BTreeSet<_>>()).await?;
+    // A sequence that supplies several keys on one shard decides their name on all shards.
+    selected.sort_by_key(|(_, local)| Reverse(local.keys.len()));
+    for (survey, local) in selected {
+        match names.choose(
+            local.sequence,
+            &local.keys,
+            wanted.sequence.as_ref(),
+            &existing,
+        ) {
+            Ok(name) => {
+                let group = groups.entry(name).or_insert_with_key(Group::new);
+                group.add(survey, Scope::Selected, |part| part.locals.push(local));
+            }
+            Err(problem) => obstacles.push(problem.on(&survey.shard)),
+        }
+    }
+    Ok(groups.into_values().collect())
+}
+
+/// Returns the local sequences that supply a selected key. A switch drops the sequence, so it
+/// includes the other keys of that sequence.
+fn select_locals<'a>(surveys: &'a [Survey], wanted: &Wanted) -> Vec<(&'a Survey, Local<'a>)> {
+    let mut selected = Vec::new();
+    for survey in surveys {
+        for (sequence, keys) in survey.counters() {
+            if keys.iter().any(|key| wanted.selection.includes(key)) {
+                selected.push((survey, Local { sequence, keys }));
+            }
+        }
+    }
+    selected
 }

@@ -1,40 +1,65 @@
 //! Decides what `convert` will do. It only reads the shards and the cluster.
 
+mod comparison;
+mod decision;
 mod group;
 mod preview;
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use highwater_client::Client;
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::ImportBody;
 use serde::Deserialize;
 
-pub(super) use self::group::{Decision, Group, Part};
+pub(super) use self::comparison::{Comparison, PlannedSequence, StaleCap};
+pub(crate) use self::decision::Change;
+pub(super) use self::decision::Decision;
+pub(super) use self::group::{Local, Part, Scope};
 pub(crate) use self::preview::{Action, Planned, Preview};
 use super::buffer::Mode;
 use super::error::{Error, Finding};
-use super::keys::{Key, LocalSequence, Survey};
 use super::link::{self, Listener};
-use super::names::{self, Names};
 use super::selection::Selection;
 use super::shard::each;
-use super::{rules, sql};
-use crate::import::existing;
+use super::survey::Survey;
+use super::{constraints, sql};
+
+/// The operator's choices about the state of the shards. Without any, they keep their state.
+#[derive(Debug, Default)]
+pub(crate) struct Wanted {
+    pub(crate) selection: Selection,
+    /// The one sequence for all selected tables.
+    pub(crate) sequence: Option<SequenceName>,
+    /// The start of the names of new sequences. `None` keeps that of the previous run.
+    pub(crate) prefix: Option<String>,
+    /// Whether the keys may change a sequence that only other databases use.
+    pub(crate) joins: bool,
+    /// `None` keeps the setting of a converted key.
+    pub(crate) mode: Option<Mode>,
+    pub(crate) margin: Option<NonZeroU64>,
+    /// The addresses of recorded shards that are gone.
+    pub(crate) forgotten: Vec<String>,
+}
+
+impl Wanted {
+    pub(super) fn prefix(&self, surveys: &[Survey]) -> String {
+        let records = surveys.iter().filter_map(|it| it.records.shard.as_ref());
+        let recorded = records.map(|it| &it.prefix).find(|it| !it.is_empty());
+        self.prefix
+            .as_ref()
+            .or(recorded)
+            .cloned()
+            .unwrap_or_default()
+    }
+}
 
 /// The options of `convert`.
 #[derive(Debug)]
 pub(crate) struct Options {
-    pub(crate) selection: Selection,
-    /// The one sequence for all selected tables.
-    pub(crate) sequence: Option<SequenceName>,
+    pub(crate) wanted: Wanted,
     pub(crate) listener: Listener,
-    /// `None` keeps the setting of a converted key.
-    pub(crate) mode: Option<Mode>,
-    pub(crate) margin: Option<NonZeroU64>,
     /// The longest time for which a waiting lock may block the application.
     pub(crate) lock_timeout: Duration,
     pub(crate) last_step: LastStep,
@@ -52,109 +77,116 @@ pub(crate) enum LastStep {
 #[derive(Debug)]
 pub(crate) struct Plan<'a> {
     pub(super) surveys: &'a [Survey],
-    /// The keys of each sequence, in the order of `preview.sequences`.
-    pub(super) groups: Vec<Group<'a>>,
-    /// The changes to the cluster, as of the preview.
-    pub(super) imports: Vec<ImportBody>,
+    pub(super) comparison: Comparison<'a>,
     /// The options of the foreign server for a shard without one.
     pub(super) new_server: link::ServerOptions,
     pub(crate) preview: Preview,
 }
 
-/// A local sequence with its shard and its keys.
-type Selected<'a> = (&'a Survey, &'a LocalSequence, Vec<&'a Key>);
-
 impl<'a> Plan<'a> {
-    /// Plans the conversion, or returns all problems that it finds.
+    /// Plans the conversion, or returns all obstacles that it finds.
     pub(crate) async fn new(
         surveys: &'a [Survey],
         client: &Client,
         options: &Options,
     ) -> Result<Self, Error> {
-        let selection = &options.selection;
-        let new_server = options.listener.for_new_server(surveys)?;
-        let mut problems = selection.unmatched(surveys);
-        problems.extend(selection.unconvertible(surveys));
-        problems.extend(selection.omitted_stand_in_keys(surveys));
-        problems.extend(rules::disagreements(surveys, selection));
-        let selected = select_counters(surveys, selection, &mut problems);
-        let mut preview = Preview::new(surveys, selection);
-        let uses = each(surveys, async |survey| {
-            sequence_uses(survey, &selected).await
-        })
-        .await?;
-        match options.last_step {
-            LastStep::Cap => preview.warnings.extend(uses.concat()),
-            LastStep::Switch => problems.extend(uses.concat()),
-        }
-        Error::unless_empty(problems)?;
+        let selection = &options.wanted.selection;
+        let scopes = [Scope::Keyless, Scope::Unselected];
+        let comparison = Comparison::new(surveys, client, &options.wanted, &scopes).await?;
+        let mut preview = Preview::new(surveys, selection, &comparison);
 
-        let groups = group_keys(surveys, selected, client, options).await?;
-        let mut problems = Vec::new();
-        let mut imports = Vec::new();
-        for group in &groups {
-            match group.decide(client, options).await {
-                Ok(decision) => {
-                    preview.add(group, &decision);
-                    imports.extend(decision.import);
-                }
-                Err(Error::Problems(found)) => problems.extend(found),
-                Err(error) => return Err(error),
-            }
+        let mut obstacles = selection.unmatched(surveys);
+        obstacles.extend(selection.unconvertible(surveys));
+        obstacles.extend(selection.omitted_stand_in_keys(surveys));
+        obstacles.extend(
+            surveys
+                .iter()
+                .flat_map(|it| unswitchable_keys(it, selection)),
+        );
+        obstacles.extend(comparison.obstacles.clone());
+        let inspected = each(surveys, async |survey| {
+            inspect(survey, &comparison.sequences, options).await
+        });
+        for found in inspected.await? {
+            obstacles.extend(found.problems);
+            preview.warnings.extend(found.warnings);
         }
-        Error::unless_empty(problems)?;
-        preview.finish(surveys, &groups);
+        let new_server = options.listener.for_new_server(surveys);
+        obstacles.extend(new_server.clone().err());
+        Error::unless_empty(obstacles)?;
+        preview.warnings = Finding::merge(preview.warnings);
         Ok(Self {
             surveys,
-            groups,
-            imports,
-            new_server,
+            comparison,
+            new_server: new_server?,
             preview,
         })
     }
 }
 
-/// Returns the local sequences that supply a selected key. A switch drops the sequence, so it
-/// includes the other keys of that sequence.
-fn select_counters<'a>(
-    surveys: &'a [Survey],
-    selection: &Selection,
-    problems: &mut Vec<Finding>,
-) -> Vec<Selected<'a>> {
-    let mut selected = Vec::new();
-    for survey in surveys {
-        for (sequence, keys) in survey.counters() {
-            let Some(included) = keys.iter().find(|key| selection.includes(key)) else {
-                continue;
-            };
-            for key in &keys {
-                if selection.skips(key) {
-                    let what = format!("{key} is skipped, but shares its sequence with {included}");
-                    problems.push(Finding::new(what, "skip both or neither").on(&survey.shard));
-                } else if let Some(owner) = &key.other_owner {
-                    let role = &survey.shard.setup.role;
-                    let what = format!("{key} belongs to the role {owner}");
-                    let hint = format!("add --skip for its table, or run GRANT {owner} TO {role};");
-                    problems.push(Finding::new(what, hint).on(&survey.shard));
-                }
+/// Returns the findings about the switches on one shard.
+async fn inspect(
+    survey: &Survey,
+    sequences: &[PlannedSequence<'_>],
+    options: &Options,
+) -> Result<constraints::Rejections, Error> {
+    let mut found = constraints::Rejections::default();
+    let mut switched = Vec::new();
+    for PlannedSequence { group, decision } in sequences {
+        // A constraint on the remainder accepts only one of two consecutive ids.
+        let first_id = decision.limits.first_id;
+        let second_id = (first_id + decision.settings.increment).min(decision.limits.max_value);
+        for local in group.part(&survey.shard).iter().flat_map(|it| &it.locals) {
+            for key in local.keys.iter().filter(|key| !key.is_inherited) {
+                let rejections =
+                    constraints::test(&survey.shard, key, [first_id, second_id]).await?;
+                found.problems.extend(rejections.problems);
+                found.warnings.extend(rejections.warnings);
             }
-            selected.push((survey, sequence, keys));
+            switched.push(local);
         }
     }
-    selected
+    let uses = sequence_uses(survey, &switched).await?;
+    match options.last_step {
+        LastStep::Cap => found.warnings.extend(uses),
+        LastStep::Switch => found.problems.extend(uses),
+    }
+    Ok(found)
 }
 
-/// Returns a finding for each object of a shard that would fail without a selected sequence.
-async fn sequence_uses(survey: &Survey, selected: &[Selected<'_>]) -> Result<Vec<Finding>, Error> {
+/// Returns a finding for each key of a selected sequence that the command may not change.
+fn unswitchable_keys(survey: &Survey, selection: &Selection) -> Vec<Finding> {
+    let mut problems = Vec::new();
+    for keys in survey.counters().into_values() {
+        let Some(included) = keys.iter().find(|key| selection.includes(key)) else {
+            continue;
+        };
+        for key in &keys {
+            if selection.skips(key) {
+                let what = format!("{key} is skipped, but shares its sequence with {included}");
+                problems.push(Finding::new(what, "skip both or neither").on(&survey.shard));
+            } else if let Some(owner) = &key.other_owner {
+                let role = &survey.shard.setup.role;
+                let what = format!("{key} belongs to the role {owner}");
+                let hint = format!("add --skip for its table, or run GRANT {owner} TO {role};");
+                problems.push(Finding::new(what, hint).on(&survey.shard));
+            }
+        }
+    }
+    problems
+}
+
+/// Returns a finding for each object of a shard that would fail without one of these sequences.
+async fn sequence_uses(survey: &Survey, switched: &[&Local<'_>]) -> Result<Vec<Finding>, Error> {
     #[derive(Deserialize)]
     struct Use {
         sequence: String,
         object: String,
     }
-    let own = selected
+    let own = switched
         .iter()
-        .filter(|(it, ..)| it.shard.id == survey.shard.id);
-    let own: BTreeMap<_, _> = own.map(|(_, it, _)| (&it.relation, it)).collect();
+        .map(|it| (&it.sequence.relation, it.sequence));
+    let own: BTreeMap<_, _> = own.collect();
     if own.is_empty() {
         return Ok(Vec::new());
     }
@@ -167,57 +199,4 @@ async fn sequence_uses(survey: &Survey, selected: &[Selected<'_>]) -> Result<Vec
     };
     let uses = survey.shard.read(&query).await?;
     Ok(uses.into_iter().filter_map(finding).collect())
-}
-
-/// Groups the selected keys by their shared sequence.
-async fn group_keys<'a>(
-    surveys: &'a [Survey],
-    mut selected: Vec<Selected<'a>>,
-    client: &Client,
-    options: &Options,
-) -> Result<Vec<Group<'a>>, Error> {
-    let mut groups = BTreeMap::new();
-    let mut wanted = BTreeSet::new();
-    let mut names = Names::default();
-    let mut problems = Vec::new();
-    for survey in surveys {
-        for (key, name) in survey.converted() {
-            let is_included = options.selection.includes(key);
-            let name = match rules::sequence_name(key, name) {
-                Ok(name) => name,
-                Err(problem) => {
-                    problems.extend(is_included.then(|| problem.on(&survey.shard)));
-                    continue;
-                }
-            };
-            if is_included && options.sequence.as_ref().is_some_and(|it| *it != name) {
-                let what = format!("{key} already uses the sequence {name}");
-                problems.push(Finding::new(what, "pass that name to --sequence").on(&survey.shard));
-            }
-            names.record(key, &name);
-            wanted.extend(is_included.then(|| name.clone()));
-            let group = groups.entry(name).or_insert_with_key(Group::new);
-            group.add(survey, |part| part.converted.push(key));
-        }
-    }
-
-    let candidates = selected
-        .iter()
-        .flat_map(|(_, it, keys)| names::candidates(it, keys));
-    let existing = existing::read(client, &candidates.collect::<BTreeSet<_>>()).await?;
-    // A sequence that supplies several keys on one shard decides their name on all shards.
-    selected.sort_by_key(|(.., keys)| Reverse(keys.len()));
-    for (survey, sequence, keys) in selected {
-        match names.choose(sequence, &keys, options.sequence.as_ref(), &existing) {
-            Ok(name) => {
-                wanted.insert(name.clone());
-                let group = groups.entry(name).or_insert_with_key(Group::new);
-                group.add(survey, |part| part.counters.push((sequence, keys)));
-            }
-            Err(problem) => problems.push(problem.on(&survey.shard)),
-        }
-    }
-    Error::unless_empty(problems)?;
-    groups.retain(|name, _| wanted.contains(name));
-    Ok(groups.into_values().collect())
 }

@@ -6,11 +6,11 @@ use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Number;
 use serde::Serialize;
 
-use super::{Decision, Group};
+use super::{Change, Comparison, PlannedSequence};
 use crate::postgres::buffer::Mode;
 use crate::postgres::error::Finding;
-use crate::postgres::keys::{Source, Survey};
 use crate::postgres::selection::Selection;
+use crate::postgres::survey::Survey;
 
 /// The number of sequences that a buffer adds to its database.
 const REGISTERS: i64 = 7;
@@ -30,6 +30,7 @@ pub(crate) struct Planned {
     pub(crate) sequence: SequenceName,
     pub(crate) keys: BTreeSet<String>,
     pub(crate) action: Action,
+    pub(crate) cluster_change: Change,
     pub(crate) first_id: Number,
     pub(crate) increment: u64,
     pub(crate) max_value: Number,
@@ -42,14 +43,14 @@ pub(crate) struct Planned {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Action {
-    /// A key counts locally, or lacks its sequence.
+    /// A key counts locally, or lacks its default or its sequence.
     Convert,
-    /// Only buffers change.
+    /// Only buffers or the mark change.
     Configure,
     None,
 }
 
-/// A generated key that stays as it is.
+/// A key or a sequence that stays as it is.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub(crate) struct Skipped {
     pub(crate) key: String,
@@ -57,40 +58,90 @@ pub(crate) struct Skipped {
 }
 
 impl Preview {
-    pub(super) fn new(surveys: &[Survey], selection: &Selection) -> Self {
+    pub(super) fn new(
+        surveys: &[Survey],
+        selection: &Selection,
+        comparison: &Comparison<'_>,
+    ) -> Self {
         let keys = surveys.iter().flat_map(|survey| &survey.keys);
-        let keys = keys.filter(|key| selection.includes(key) && key.source != Source::Application);
-        let skipped = keys.filter_map(|key| {
-            Some(Skipped {
-                key: key.to_string(),
-                reason: key.source.skip_reason()?,
-            })
-        });
+        let skipped = keys
+            .filter(|key| selection.includes(key))
+            .filter_map(|key| {
+                Some(Skipped {
+                    key: key.to_string(),
+                    reason: key.source.skip_reason()?,
+                })
+            });
+        let sequences = &comparison.sequences;
+        let mut warnings = [comparison.warnings.clone(), comparison.undecided.clone()].concat();
+        warnings.extend(sequences.iter().flat_map(PlannedSequence::warnings));
+        warnings.extend(recovery_warnings(sequences));
+        for survey in surveys {
+            let found = shard_warnings(survey, sequences).into_iter();
+            warnings.extend(found.map(|it| it.on(&survey.shard)));
+        }
         Self {
             shards: surveys.iter().map(|it| it.shard.to_string()).collect(),
-            sequences: Vec::new(),
+            sequences: sequences.iter().map(PlannedSequence::describe).collect(),
             skipped: skipped.collect(),
-            warnings: surveys
-                .iter()
-                .filter_map(|it| it.shard.version_warning())
-                .collect(),
+            warnings,
+        }
+    }
+}
+
+impl PlannedSequence<'_> {
+    pub(in crate::postgres) fn action(&self) -> Action {
+        let Self { group, decision } = self;
+        let needs_default = group.parts.iter().any(|it| {
+            !it.locals.is_empty()
+                || it.lost_keys().next().is_some()
+                || it.shard().setup.has_stand_in
+        });
+        if needs_default || matches!(decision.change, Change::Create | Change::Recreate) {
+            return Action::Convert;
+        }
+        let changes_buffer = group
+            .parts
+            .iter()
+            .any(|it| decision.change_of(it).is_some());
+        if changes_buffer || decision.change == Change::Advance {
+            return Action::Configure;
+        }
+        Action::None
+    }
+
+    fn describe(&self) -> Planned {
+        let Self { group, decision } = self;
+        let limits = &decision.limits;
+        Planned {
+            sequence: group.name.clone(),
+            keys: group.keys().map(ToString::to_string).collect(),
+            action: self.action(),
+            cluster_change: decision.change,
+            first_id: limits.first_id.into(),
+            increment: decision.settings.increment,
+            max_value: limits.max_value.into(),
+            used_ratio: limits.first_id.saturating_sub(1) as f64 / limits.max_value as f64,
+            mode: decision.mode,
         }
     }
 
-    pub(super) fn add(&mut self, group: &Group<'_>, decision: &Decision) {
+    fn warnings(&self) -> Vec<Finding> {
+        let Self { group, decision } = self;
         let name = &group.name;
-        let limits = &decision.limits;
-        let max_value = limits.settings.max_value().min(group.column_max());
-        if limits.overlaps {
-            let start = limits.settings.start();
-            self.warnings.push(Finding::new(
+        let mut warnings = Vec::new();
+        if decision.limits.overlaps {
+            let start = decision.settings.start;
+            warnings.push(Finding::new(
                 format!("a shard has local ids where {name} has granted ids, from {start} on"),
                 "list all shards, so that each discards its buffer, and then search for repeated \
                  ids; see docs/reference/shards.md#keys-that-already-collide",
             ));
         }
-        if group.keys().any(|key| key.max_value > group.column_max()) {
-            self.warnings.push(Finding::new(
+        let column_max = group.column_max();
+        if group.keys().any(|key| key.max_value > column_max) {
+            let max_value = decision.limits.max_value;
+            warnings.push(Finding::new(
                 format!(
                     "the keys of {name} have different types, and the narrowest ends at {max_value}"
                 ),
@@ -98,62 +149,53 @@ impl Preview {
                  own --sequence",
             ));
         }
-        self.sequences.push(Planned {
-            sequence: name.clone(),
-            keys: group.keys().map(ToString::to_string).collect(),
-            action: action(group, decision),
-            first_id: limits.first_id.into(),
-            increment: decision.increment(),
-            max_value: max_value.into(),
-            used_ratio: limits.first_id.saturating_sub(1) as f64 / max_value as f64,
-            mode: decision.mode,
-        });
-    }
-
-    /// Adds the warnings about whole shards.
-    pub(super) fn finish(&mut self, surveys: &[Survey], groups: &[Group<'_>]) {
-        for survey in surveys {
-            let shard = &survey.shard;
-            let parts = groups.iter().filter_map(|group| group.part(survey));
-            if parts.clone().next().is_none() {
-                let what = "this database has no selected key";
-                self.warnings
-                    .push(Finding::new(what, "check that it is a shard").on(shard));
-            }
-            if shard.setup.has_stand_in {
-                let what = "this database has the stand-in, and will lease from the cluster";
-                let hint = "check that it is no copy for tests, stop its writers meanwhile, and \
-                    import each sequence that it uses and that this plan does not list";
-                self.warnings.push(Finding::new(what, hint).on(shard));
-            }
-            let added: i64 = parts
-                .filter(|it| it.buffer.is_none())
-                .map(|_| REGISTERS)
-                .sum();
-            if added > shard.setup.free_locks.max(0) {
-                let what =
-                    format!("the buffers add {added} sequences, so pg_dump may run out of locks");
-                let hint = "raise max_locks_per_transaction";
-                self.warnings.push(Finding::new(what, hint).on(shard));
-            }
-        }
-        self.warnings = Finding::merge(std::mem::take(&mut self.warnings));
+        warnings
     }
 }
 
-fn action(group: &Group<'_>, decision: &Decision) -> Action {
-    let mut parts = group.parts.iter();
-    let counts_locally =
-        parts.any(|it| !it.counters.is_empty() || it.survey.shard.setup.has_stand_in);
-    if counts_locally || decision.is_new {
-        return Action::Convert;
+/// Returns what the command cannot know if it recovers a sequence.
+fn recovery_warnings(sequences: &[PlannedSequence<'_>]) -> Vec<Finding> {
+    if sequences.iter().all(|it| it.decision.lost_grants.is_none()) {
+        return Vec::new();
     }
-    if group
-        .parts
-        .iter()
-        .any(|it| decision.change_of(it).is_some())
-    {
-        return Action::Configure;
+    vec![
+        Finding::new(
+            "the shards have ids that this cluster has not granted, and the command cannot know \
+             whether another cluster still grants them",
+            "check --url, and make sure that the old cluster stays stopped",
+        ),
+        Finding::new(
+            "the recovered marks cover only the listed shards, and not the ids that workers have \
+             leased from the same sequences",
+            "if workers use them, add a --margin that covers those ids; see \
+             docs/reference/shards.md#recovery",
+        ),
+    ]
+}
+
+fn shard_warnings(survey: &Survey, sequences: &[PlannedSequence<'_>]) -> Vec<Finding> {
+    let shard = &survey.shard;
+    let mut warnings = Vec::new();
+    let parts = sequences.iter().filter_map(|it| it.group.part(shard));
+    if parts.clone().next().is_none() {
+        warnings.push(Finding::new(
+            "this database has no selected key",
+            "check that it is a shard",
+        ));
     }
-    Action::None
+    if shard.setup.has_stand_in {
+        let what = "this database has the stand-in, and will lease from the cluster";
+        let hint = "do not convert a test or staging copy; otherwise stop its writers until the \
+            command ends, and import each sequence that it uses and that this plan does not list";
+        warnings.push(Finding::new(what, hint));
+    }
+    let added: i64 = parts
+        .filter(|it| it.buffer.is_none())
+        .map(|_| REGISTERS)
+        .sum();
+    if added > shard.setup.free_locks.max(0) {
+        let what = format!("the buffers add {added} sequences, so pg_dump may run out of locks");
+        warnings.push(Finding::new(what, "raise max_locks_per_transaction"));
+    }
+    warnings
 }

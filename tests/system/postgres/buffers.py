@@ -138,7 +138,7 @@ class ConvertedShard(IdCase):
     def create(self, *settings, mode=RESERVE):
         """Creates the test's sequence, with an empty buffer."""
         self.cluster.cli("sequence", "create", self.name, *settings)
-        self.admin.execute("SELECT highwater.set_buffer(%s, 1, %s)", [self.name, json.dumps(mode)])
+        self.admin.execute("SELECT highwater.set_buffers(%s, %s)", [json.dumps({self.name: each}) for each in (1, mode)])
 
     def take(self, count=1):
         return take(self.app, self.name, count)

@@ -45,7 +45,7 @@ class Schemas(Conversion):
 
         reasons = {each["key"]: each["reason"] for each in self.convert(shard)["skipped"]}
 
-        self.assertEqual(set(reasons), {"django_migrations.id", "migrations.id", "own.id", "jobs.id", "ring.id"})
+        self.assertEqual(set(reasons), {"django_migrations.id", "migrations.id", "own.id", "jobs.id", "ring.id", "plain.id"})
         self.assertIn("a function of its own", reasons["own.id"])
         self.assertIn("a function of its own", self.cluster.convert(shard, "--table", "own", code=CONFLICT))
         self.assertIn("no shard has a table onw", self.cluster.convert(shard, "--table", "onw", code=CONFLICT))

@@ -27,7 +27,7 @@ class Interruptions(Conversion):
         with ExitStack() as stack:
             listener = stack.enter_context(socket.create_server(str(directory / SOCKET), family=socket.AF_UNIX))
             command = self.cluster.postgres_command("convert", *addresses, "--yes", "--json")
-            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL))
+            process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
             stack.callback(process.kill)
             peers = {}
             while process.poll() is None:

@@ -5,9 +5,8 @@ use crate::cli::args::Connect;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::humanize::precise_duration;
 use crate::cli::output::{Format, Output, Table, or_dash};
-use crate::postgres::buffer::Mode;
 use crate::postgres::check::{self, ShardReport};
-use crate::postgres::keys::Survey;
+use crate::postgres::survey::Survey;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -15,9 +14,9 @@ Examples:
   highwater postgres check postgresql://admin@db{1,2,3}/shop --json
 
 The check changes nothing, so run it after each deployment. It exits with code
-10 if a key counts locally, a stored id is above its sequence's mark, the shards
-disagree about a sequence or the cluster, or a role cannot lease. It needs a
-token with the read scope.";
+10 if the shards or the cluster differ from the state that `convert` leaves, or
+a sequence is neither converted nor marked as local. It needs a token with the
+read scope, and a role that can read all data.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -33,7 +32,7 @@ pub(super) struct Args {
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let client = args.connect.unpinned_client()?;
     let surveys = Survey::read_all(args.shards.connect().await?).await?;
-    let report = match check::run(&surveys, &client, &args.tables.selection()).await {
+    let report = match check::run(&surveys, &client, args.tables.selection()).await {
         Ok(report) => report,
         Err(error) => {
             // The reserves matter most while the cluster is down.
@@ -76,10 +75,7 @@ fn table(shards: &[ShardReport]) -> Table {
 }
 
 fn shortest_reserve(shard: &ShardReport) -> Option<String> {
-    let reserves = shard
-        .buffers
-        .iter()
-        .filter(|it| matches!(it.mode, Mode::ReserveMs(_)));
+    let reserves = shard.buffers.iter().filter(|it| it.mode.is_reserve());
     let shortest = reserves.min_by_key(|it| (it.seconds_left.unwrap_or(u64::MAX), it.ids_left))?;
     let time = shortest
         .seconds_left

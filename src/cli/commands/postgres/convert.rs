@@ -7,15 +7,16 @@ use std::time::Duration;
 use highwater_common::sequence::SequenceName;
 use serde::Serialize;
 
-use super::{Shards, Tables, confirm, counted, note};
+use super::{Shards, Tables, confirm, counted, note, printable};
 use crate::cli::args::{Connect, parse_duration};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output, Table};
 use crate::postgres::buffer::Mode;
 use crate::postgres::convert::{self, Progress};
-use crate::postgres::keys::Survey;
+use crate::postgres::exclusion::Exclusion;
 use crate::postgres::link::{Listener, Node};
-use crate::postgres::plan::{Action, LastStep, Options, Plan, Planned, Preview};
+use crate::postgres::plan::{Action, Change, LastStep, Options, Plan, Planned, Preview, Wanted};
+use crate::postgres::survey::Survey;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -25,9 +26,13 @@ Examples:
 
 List all shards, because one that is left out keeps counting locally. Writers
 keep running. Run the command again to finish an interrupted conversion, to add
-a shard or a table, or to change a setting. It needs an admin token.
+a shard or a table, to change a setting, to repair what `check` reports, or to
+recover after the loss of the cluster. It needs an admin token.
 
 docs/guide/shards.md has the steps.";
+
+const UNTESTED: &str = "a dry run does not test the link to the listeners, the privileges for the \
+    changes, or the locks; a real run tests them before it changes a key";
 
 const SECOND_MS: u64 = 1_000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
@@ -43,6 +48,15 @@ pub(super) struct Args {
     /// Give all tables of --table this one sequence [default: TABLE_COLUMN_seq]
     #[arg(long, value_name = "NAME", requires = "table")]
     sequence: Option<SequenceName>,
+    /// Start the names of new sequences with this text, to separate two applications
+    #[arg(long, value_name = "TEXT", conflicts_with = "sequence", value_parser = parse_prefix)]
+    prefix: Option<String>,
+    /// Allow changes to a sequence that only databases outside this list use
+    #[arg(long)]
+    join: bool,
+    /// Stop expecting this shard, by the address in the warning; can be repeated
+    #[arg(long, value_name = "ADDRESS")]
+    forget: Vec<String>,
     /// The nodes' PostgreSQL listeners, as the shards reach them [default: those of a listed shard]
     #[arg(
         long,
@@ -85,16 +99,21 @@ pub(super) struct Args {
 impl Args {
     fn options(&self) -> Options {
         Options {
-            selection: self.tables.selection(),
-            sequence: self.sequence.clone(),
+            wanted: Wanted {
+                selection: self.tables.selection(),
+                sequence: self.sequence.clone(),
+                prefix: self.prefix.clone(),
+                joins: self.join,
+                mode: (self.reserve.map(Mode::ReserveMs)).or(self.max_age.map(Mode::MaxAgeMs)),
+                margin: self.margin,
+                forgotten: self.forget.clone(),
+            },
             listener: Listener {
                 nodes: self.listener.clone(),
                 sslmode: self.listener_sslmode.clone(),
                 ca: self.listener_ca.clone(),
                 has_tls: self.connect.has_tls(),
             },
-            mode: (self.reserve.map(Mode::ReserveMs)).or(self.max_age.map(Mode::MaxAgeMs)),
-            margin: self.margin,
             lock_timeout: Duration::from_millis(self.lock_timeout),
             last_step: if self.no_switch {
                 LastStep::Cap
@@ -116,6 +135,12 @@ struct Outcome<'a> {
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let client = args.connect.client()?;
     let options = args.options();
+    // The lock comes first, because another run would outdate the survey.
+    let _exclusion = if args.dry_run {
+        None
+    } else {
+        Some(Exclusion::acquire(&args.shards.addresses()?).await?)
+    };
     let surveys = Survey::read_all(args.shards.connect().await?).await?;
     let mut plan = Plan::new(&surveys, &client, &options).await?;
 
@@ -134,6 +159,9 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
         note("warning", warning, output);
     }
     if args.dry_run {
+        if output.format() == Format::Text {
+            output.note(UNTESTED);
+        }
         return Ok(Exit::Ok);
     }
     let shards = counted(surveys.len(), "shard");
@@ -196,6 +224,7 @@ async fn apply(
         }
     };
     let report = |progress: Progress<'_>| match progress {
+        Progress::Recovering => show("recovering the marks from the shards"),
         Progress::Linking => show("connecting the shards to the cluster"),
         Progress::Rehearsing => show("rehearsing"),
         Progress::Sequence { name, number } => {
@@ -212,7 +241,9 @@ async fn apply(
 }
 
 fn describe(preview: &Preview) -> String {
-    let heading = ["KEY", "SEQUENCE", "FIRST ID", "USED", "BUFFER", "ACTION"];
+    let heading = [
+        "KEY", "SEQUENCE", "FIRST ID", "USED", "BUFFER", "ACTION", "CLUSTER",
+    ];
     let table = preview
         .sequences
         .iter()
@@ -221,14 +252,15 @@ fn describe(preview: &Preview) -> String {
     let skipped = preview
         .skipped
         .iter()
-        .map(|it| format!("skipped {}: {}", it.key, it.reason));
+        .map(|it| format!("skipped {}: {}", printable(&it.key), it.reason));
     format!("{table}{}", skipped.collect::<Vec<_>>().join("\n"))
 }
 
-fn cells(planned: &Planned) -> [String; 6] {
+fn cells(planned: &Planned) -> [String; 7] {
     let keys: Vec<_> = planned.keys.iter().map(String::as_str).collect();
     let keys = match keys.as_slice() {
         [first, others @ ..] if others.len() > 1 => format!("{first} and {} more", others.len()),
+        [] => "-".to_owned(),
         few => few.join(", "),
     };
     let first_id = match planned.increment {
@@ -246,13 +278,21 @@ fn cells(planned: &Planned) -> [String; 6] {
         Action::None => "none",
     };
     let used = format!("{:.2}%", planned.used_ratio * 100.0);
+    let change = match planned.cluster_change {
+        Change::Create => "create",
+        Change::Recreate => "recreate",
+        Change::Join => "join",
+        Change::Advance => "advance",
+        Change::None => "-",
+    };
     [
-        keys,
+        printable(keys),
         planned.sequence.to_string(),
         first_id,
         used,
         buffer,
         action.to_owned(),
+        change.to_owned(),
     ]
 }
 
@@ -264,6 +304,12 @@ fn duration(time_ms: u64) -> String {
         .find(|(size, _)| time_ms.is_multiple_of(*size));
     let (size, name) = unit.unwrap_or((1, "ms"));
     format!("{}{name}", time_ms / size)
+}
+
+fn parse_prefix(text: &str) -> Result<String, String> {
+    let name = format!("{text}name").parse::<SequenceName>();
+    name.map(|_| text.to_owned())
+        .map_err(|error| error.to_string())
 }
 
 /// Returns a parser for a duration within these limits.

@@ -6,8 +6,8 @@ use super::{address, confirm, counted};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
 use crate::postgres::detach;
-use crate::postgres::keys::Survey;
 use crate::postgres::shard::Shard;
+use crate::postgres::survey::Survey;
 
 const EXAMPLES: &str = "\
 Examples:

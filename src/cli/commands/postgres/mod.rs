@@ -56,21 +56,24 @@ struct Shards {
 }
 
 impl Shards {
-    async fn connect(&self) -> Result<Vec<Shard>, CliError> {
+    fn addresses(&self) -> Result<Vec<Address>, CliError> {
         let parse =
             |(text, number): (&String, usize)| address(text, format_args!("shard {number}"));
-        let addresses: Result<Vec<_>, _> = self.shards.iter().zip(1..).map(parse).collect();
-        Ok(Shard::connect_all(&addresses?).await?)
+        self.shards.iter().zip(1..).map(parse).collect()
+    }
+
+    async fn connect(&self) -> Result<Vec<Shard>, CliError> {
+        Ok(Shard::connect_all(&self.addresses()?).await?)
     }
 }
 
 // The tables to cover.
 #[derive(Debug, clap::Args)]
 struct Tables {
-    /// Cover only this table, as TABLE, SCHEMA.TABLE or SCHEMA.*; can be repeated
+    /// Cover only this table or sequence, as TABLE, SCHEMA.TABLE or SCHEMA.*; can be repeated
     #[arg(long, value_name = "NAME")]
     table: Vec<String>,
-    /// Leave out this table, in the same form; can be repeated
+    /// Leave out this table or sequence, in the same form; can be repeated
     #[arg(long, value_name = "NAME")]
     skip: Vec<String>,
 }
@@ -119,8 +122,26 @@ fn confirm(effect: impl Display, output: &Output) -> Result<(), CliError> {
 /// Prints a warning or a problem. JSON output has it in its result instead.
 fn note(kind: &str, finding: &Finding, output: &Output) {
     if output.format() == Format::Text {
-        output.note(format_args!("{kind}: {finding}\n  hint: {}", finding.hint));
+        let hint = printable(&finding.hint);
+        output.note(format_args!(
+            "{kind}: {}\n  hint: {hint}",
+            printable(finding)
+        ));
     }
+}
+
+/// Escapes the control characters that a name in a database can have, because they could rewrite
+/// the terminal's text.
+fn printable(text: impl Display) -> String {
+    let mut escaped = String::new();
+    for character in text.to_string().chars() {
+        if character.is_control() {
+            escaped.extend(character.escape_default());
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
 }
 
 fn counted(count: usize, noun: &str) -> String {
@@ -129,7 +150,8 @@ fn counted(count: usize, noun: &str) -> String {
 
 impl From<Error> for CliError {
     fn from(error: Error) -> Self {
-        let what = Diagnostic::new(&error);
+        let what = Diagnostic::new(printable(&error));
+        let mut findings = Vec::new();
         let (code, exit, diagnostic) = match error {
             Error::Cluster(error) => return Self::Client(*error),
             Error::Connect { cause, .. } if cause.is_denied() => {
@@ -157,23 +179,27 @@ impl From<Error> for CliError {
                     what.hint(hint.as_deref().unwrap_or(usual)),
                 )
             }
-            Error::Problems(problems) => ("shard_conflict", Exit::Conflict, describe(&problems)),
+            Error::Problems(problems) => {
+                findings = problems;
+                ("shard_conflict", Exit::Conflict, describe(&findings))
+            }
         };
         Self::Shard {
             code,
             exit,
             diagnostic,
+            problems: findings,
         }
     }
 }
 
 fn describe(problems: &[Finding]) -> Diagnostic {
     if let [problem] = problems {
-        return Diagnostic::new(problem).hint(&problem.hint);
+        return Diagnostic::new(printable(problem)).hint(printable(&problem.hint));
     }
     let lines = problems
         .iter()
-        .map(|it| format!("  {it}\n    hint: {}", it.hint));
+        .map(|it| format!("  {}\n    hint: {}", printable(it), printable(&it.hint)));
     let lines = lines.collect::<Vec<_>>().join("\n");
     Diagnostic::new(format_args!("found {} problems:\n{lines}", problems.len()))
 }

@@ -1,0 +1,19 @@
+-- Lists the routines in the schema highwater whose names are in the array $1, each with a digest of its
+-- definition. Each row is one JSON object. The query needs the search_path pg_catalog, and no privilege.
+
+SELECT jsonb_build_object(
+    'signature', format('%s(%s)', proname, oidvectortypes(proargtypes)),
+    'digest', concat_ws(' ',
+        to_hex(hashtextextended(concat_ws(' ', prosrc, lanname, provolatile, proisstrict, prosecdef, proconfig,
+            -- Only one role can write the registers and read the token.
+            prosecdef AND prorettype <> 'event_trigger'::regtype AND proowner <> installer) COLLATE "C", 0)),
+        -- A restore can change the parentheses and the layout of a parsed body.
+        to_hex(hashtextextended(translate(pg_get_function_sqlbody(p.oid), E'() \n', '') COLLATE "C", 0))),
+    'is_accepted', proname IN ('floors', 'is_shard', 'settings')
+        -- The owner may replace the function of release 0.6.0 with the inlined one.
+        OR proname = 'next_id' AND pg_get_function_sqlbody(p.oid) ~ 'highwater\.planned_location\(' IS TRUE)
+FROM pg_proc p
+JOIN pg_namespace n ON n.oid = pronamespace AND nspname = 'highwater'
+JOIN pg_language l ON l.oid = prolang
+LEFT JOIN LATERAL (SELECT proowner FROM pg_proc WHERE (proname, pronamespace) = ('take_from_buffer', n.oid) LIMIT 1) AS o (installer) ON true
+WHERE proname = ANY ($1::text[])

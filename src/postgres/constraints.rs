@@ -1,0 +1,78 @@
+//! Tests the first shared ids against the constraints of a key. It only reads, so a dry run and the
+//! preview report the result too. clients/postgres/constraints.sql lists the rules.
+
+use serde::Deserialize;
+use tokio_postgres::error::SqlState;
+
+use super::error::{Error, Finding};
+use super::keys::Key;
+use super::shard::Shard;
+use super::sql::{self, identifier, literal};
+
+/// A condition on the values of one column.
+#[derive(Debug, Deserialize)]
+struct Rule {
+    name: String,
+    condition: String,
+    /// The column's type.
+    r#type: String,
+    hint: String,
+    /// Whether an insert succeeds even if the condition fails.
+    is_advice: bool,
+}
+
+/// The rules that reject an id.
+#[derive(Debug, Default)]
+pub(super) struct Rejections {
+    pub(super) problems: Vec<Finding>,
+    pub(super) warnings: Vec<Finding>,
+}
+
+/// Returns a finding for each rule of the key that rejects one of these ids.
+pub(super) async fn test(shard: &Shard, key: &Key, ids: [u64; 2]) -> Result<Rejections, Error> {
+    let relation = &key.relation;
+    let query = sql::CONSTRAINTS
+        .replace("$2::", &format!("{}::", literal(&key.column)))
+        .replacen("$1::", &format!("{}::", literal(relation)), 1);
+    let mut rejections = Rejections::default();
+    for rule in shard.read::<Rule>(&query).await? {
+        let Some(id) = first_rejected(shard, key, &rule, ids).await? else {
+            continue;
+        };
+        let Rule { name, hint, .. } = rule;
+        if rule.is_advice {
+            let what = format!("{relation} would get the id {id}, which fits only its {name}");
+            rejections.warnings.push(Finding::new(what, hint).on(shard));
+        } else {
+            let what = format!("{relation} would get the id {id}, which its {name} rejects");
+            rejections.problems.push(Finding::new(what, hint).on(shard));
+        }
+    }
+    Ok(rejections)
+}
+
+async fn first_rejected(
+    shard: &Shard,
+    key: &Key,
+    rule: &Rule,
+    ids: [u64; 2],
+) -> Result<Option<u64>, Error> {
+    for id in ids {
+        let query = format!(
+            "SELECT to_json(({}) IS NOT FALSE) FROM (SELECT {id}::{}) AS new ({})",
+            rule.condition,
+            rule.r#type,
+            identifier(&key.column)
+        );
+        match shard.read::<bool>(&query).await {
+            Ok(accepted) if accepted == [true] => {}
+            Ok(_) => return Ok(Some(id)),
+            // The cast to a domain has failed. The domain's own rule reports that.
+            Err(error) if error.has_state(&[SqlState::CHECK_VIOLATION]) => {
+                return Ok((rule.condition == "true").then_some(id));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,199 @@
+//! Applies a plan.
+//!
+//! If the cluster has lost grants, the command first raises those marks. Only then does it link the
+//! shards and give them a token, so that no shard can lease an id that another still holds. All
+//! shards then rehearse every switch and create their buffers, and `sequence` converts one sequence
+//! at a time.
+//!
+//! Each step is atomic on its shard and can be repeated, so another run finishes an interrupted one.
+//!
+//! A stand-in is one function for many sequences. All of those are prepared before it is replaced.
+//! That precedes every switch, because a switched default would call the stand-in.
+
+mod sequence;
+mod setup;
+
+use std::collections::BTreeMap;
+
+use highwater_client::{Client, Run};
+use highwater_common::sequence::SequenceName;
+
+use self::sequence::Conversion;
+use super::error::{Error, Finding};
+use super::link::Linker;
+use super::plan::{Action, Change, Decision, LastStep, Options, Part, Plan, PlannedSequence};
+use super::roles::Tables;
+use super::shard::{End, Shard, each};
+
+/// An event for the operator.
+#[derive(Debug)]
+pub(crate) enum Progress<'a> {
+    Recovering,
+    Linking,
+    Rehearsing,
+    /// The work on a sequence begins. `number` counts from 1.
+    Sequence {
+        name: &'a SequenceName,
+        number: usize,
+    },
+    Warning(&'a Finding),
+}
+
+/// Applies the plan, and updates its preview with the actual first ids and the warnings.
+pub(crate) async fn apply(
+    plan: &mut Plan<'_>,
+    client: &Client,
+    options: &Options,
+    report: impl Fn(Progress<'_>),
+) -> Result<(), Error> {
+    let sequences = plan.comparison.sequences.iter();
+    let conversions: Vec<_> = sequences
+        .map(|it| Conversion::new(it, client, options))
+        .collect();
+    // The cluster could reject a sequence, for example for lack of the admin scope.
+    for conversion in &conversions {
+        conversion.import(conversion.planned(), Run::Dry).await?;
+    }
+
+    let linker = Linker::new(client, &options.listener, &plan.new_server).await?;
+    let lost: Vec<_> = (conversions
+        .iter()
+        .filter(|it| it.planned().lost_grants.is_some()))
+    .collect();
+    if !lost.is_empty() {
+        report(Progress::Recovering);
+        each(plan.surveys, async |survey| {
+            linker.require_no_other_cluster(&survey.shard).await
+        })
+        .await?;
+        for conversion in &lost {
+            conversion.recover().await?;
+        }
+    }
+
+    report(Progress::Linking);
+    let linked = setup::set_up_shards(plan, &linker, options).await;
+    linker.revoke_unused_token().await;
+    let warnings = linked?;
+    warnings.iter().map(Progress::Warning).for_each(&report);
+
+    report(Progress::Rehearsing);
+    each(plan.surveys, async |survey| {
+        rehearse(&conversions, &survey.shard, options).await
+    })
+    .await?;
+    each(plan.surveys, async |survey| {
+        setup::set_buffers(plan, &survey.shard, options).await
+    })
+    .await?;
+    // Shards may have leased from a restored cluster before its marks were raised.
+    for conversion in lost
+        .iter()
+        .filter(|it| it.planned().change == Change::Advance)
+    {
+        conversion.discard().await?;
+    }
+
+    let first_ids = Box::pin(convert_all(plan, &conversions, options, &report)).await?;
+    setup::lift_caps(plan, options).await?;
+    for planned in &mut plan.preview.sequences {
+        if let Some(&first_id) = first_ids.get(&planned.sequence) {
+            planned.first_id = first_id.into();
+        }
+    }
+    plan.preview.warnings.extend(warnings);
+    Ok(())
+}
+
+/// Converts each sequence, and returns the first ids of those that it has changed.
+async fn convert_all(
+    plan: &Plan<'_>,
+    conversions: &[Conversion<'_>],
+    options: &Options,
+    report: &impl Fn(Progress<'_>),
+) -> Result<BTreeMap<SequenceName, u64>, Error> {
+    let mut prepared = replace_stand_ins(plan, conversions).await?;
+    let mut unproven: Vec<_> = plan.surveys.iter().map(|it| &it.shard).collect();
+    let mut first_ids = BTreeMap::new();
+    for conversion in conversions {
+        let PlannedSequence { group, .. } = conversion.sequence;
+        let name = &group.name;
+        if conversion.sequence.action() == Action::None {
+            conversion.refresh().await?;
+            continue;
+        }
+        let number = first_ids.len() + 1;
+        report(Progress::Sequence { name, number });
+        let decision = match prepared.remove(name) {
+            Some(decision) => decision,
+            None => conversion.prepare().await?,
+        };
+        first_ids.insert(name.clone(), decision.limits.first_id);
+
+        // All buffers need the same privileges, so a shard's first one proves them for the others.
+        let is_first = |shard: &mut &Shard| decision.mode.and(group.part(shard)).is_some();
+        each(unproven.extract_if(.., is_first), async |shard| {
+            let tables = Tables::planned(&plan.comparison.sequences, shard);
+            tables.take_as_each_role(shard, name.as_str()).await
+        })
+        .await?;
+        if options.last_step == LastStep::Switch {
+            each(&group.parts, async |part| {
+                conversion.switch(part, &decision, End::Commit).await
+            })
+            .await?;
+        }
+    }
+    Ok(first_ids)
+}
+
+/// Runs each switch of a shard without a commit, and returns all failures.
+async fn rehearse(
+    conversions: &[Conversion<'_>],
+    shard: &Shard,
+    options: &Options,
+) -> Result<(), Error> {
+    if options.last_step != LastStep::Switch {
+        return Ok(());
+    }
+    let mut problems = Vec::new();
+    for conversion in conversions {
+        let Some(part) = conversion.sequence.group.part(shard) else {
+            continue;
+        };
+        match conversion
+            .switch(part, conversion.planned(), End::Rollback)
+            .await
+        {
+            Ok(()) => {}
+            Err(error) if error.is_dependency() => {
+                let hint = "remove that dependency, or add --skip for its table";
+                problems.push(Finding::new(error.to_string(), hint));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Error::unless_empty(problems)
+}
+
+/// Prepares the sequences that a stand-in supplies, and then replaces it. Returns their decisions.
+async fn replace_stand_ins(
+    plan: &Plan<'_>,
+    conversions: &[Conversion<'_>],
+) -> Result<BTreeMap<SequenceName, Decision>, Error> {
+    let mut prepared = BTreeMap::new();
+    for conversion in conversions {
+        let group = &conversion.sequence.group;
+        if group.parts.iter().any(Part::uses_stand_in) {
+            prepared.insert(group.name.clone(), conversion.prepare().await?);
+        }
+    }
+    let shards = plan.surveys.iter().map(|survey| &survey.shard);
+    each(shards.filter(|it| it.setup.has_stand_in), async |shard| {
+        shard
+            .execute("CALL highwater.inline_next_id()", End::Commit)
+            .await
+    })
+    .await?;
+    Ok(prepared)
+}

@@ -1,0 +1,268 @@
+//! Converts one sequence. Each of these steps ends on all shards before the next begins:
+//!
+//! 1. Create or advance the shared sequence, above a margin.
+//! 2. Cap the local sequences at the end of that margin.
+//! 3. Fill the buffers.
+//! 4. Switch the defaults, and drop the local sequences.
+//!
+//! Invariant: before a shard takes an id of the shared sequence, the local sequences of all listed
+//! shards are capped below that id. Only one sequence is capped at a time, so a margin has to last
+//! only for these steps.
+//!
+//! A shard's record changes in the same transaction as the cap or the default that it describes.
+
+use std::time::Duration;
+
+use highwater_client::{Client, Run};
+use tokio::time::sleep;
+use tokio_postgres::error::SqlState;
+
+use crate::postgres::buffer::{self, Mode};
+use crate::postgres::error::{Error, Finding};
+use crate::postgres::keys::Key;
+use crate::postgres::locks::Ddl;
+use crate::postgres::plan::{Change, Decision, Options, Part, PlannedSequence};
+use crate::postgres::record::{LocalRecord, SequenceRecord};
+use crate::postgres::shard::{End, each};
+use crate::postgres::sql::{self, identifier, literal};
+
+/// The number of times that a shard tries to fill a buffer. Each attempt uses the next node.
+const FILL_ATTEMPTS: usize = 3;
+/// The time for one attempt, which covers an election.
+const FILL_WAIT: Duration = Duration::from_secs(15);
+/// This is longer than the time for which a buffer repeats the error of a failed refill.
+const FILL_PAUSE: Duration = Duration::from_millis(1_100);
+
+/// The steps for one sequence.
+#[derive(Debug)]
+pub(super) struct Conversion<'a> {
+    pub(super) sequence: &'a PlannedSequence<'a>,
+    client: &'a Client,
+    options: &'a Options,
+}
+
+impl<'a> Conversion<'a> {
+    pub(super) fn new(
+        sequence: &'a PlannedSequence<'a>,
+        client: &'a Client,
+        options: &'a Options,
+    ) -> Self {
+        Self {
+            sequence,
+            client,
+            options,
+        }
+    }
+
+    /// Returns the decision of the preview. The shards have moved on since.
+    pub(super) fn planned(&self) -> &'a Decision {
+        &self.sequence.decision
+    }
+
+    fn parts(&self) -> &'a [Part<'a>] {
+        &self.sequence.group.parts
+    }
+
+    async fn decide(&self) -> Result<Decision, Error> {
+        let group = &self.sequence.group;
+        group.decide_now(self.client, &self.options.wanted).await
+    }
+
+    /// Creates or advances a sequence whose grants the cluster has lost. It needs no link.
+    pub(super) async fn recover(&self) -> Result<(), Error> {
+        self.import(&self.decide().await?, Run::Real).await
+    }
+
+    pub(super) async fn import(&self, decision: &Decision, run: Run) -> Result<(), Error> {
+        let Some(entry) = &decision.import else {
+            return Ok(());
+        };
+        let changes = self.client.changes(run);
+        // An import creates only counters.
+        if let Some(time) = decision
+            .settings
+            .time
+            .filter(|_| decision.change == Change::Recreate)
+        {
+            let name = &self.sequence.group.name;
+            changes
+                .with_time(time)
+                .create(name, &entry.settings())
+                .await?;
+        }
+        let results = changes.import(std::slice::from_ref(entry)).await?;
+        let problems = results.into_iter().filter_map(|result| result.problem);
+        let problems = problems.map(|it| {
+            let what = format!("the cluster rejects {}: {}", entry.sequence, it.detail);
+            Finding::new(
+                what,
+                "if another `convert` is running, wait for it and try again",
+            )
+        });
+        Error::unless_empty(problems.collect())
+    }
+
+    /// Drops the unused ids of all shards.
+    pub(super) async fn discard(&self) -> Result<(), Error> {
+        let buffered = self.parts().iter().filter(|part| part.buffer.is_some());
+        let name = self.sequence.group.name.as_str();
+        each(buffered, async |part| {
+            buffer::discard_one(part.shard(), name).await
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// Updates the records of a sequence that needs no change, and fills the reserves that a restart
+    /// has emptied.
+    pub(super) async fn refresh(&self) -> Result<(), Error> {
+        let decision = self.planned();
+        each(self.parts(), async |part| {
+            self.cap(part, decision).await?;
+            self.fill(part, decision).await
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// Runs steps 1 to 3, and returns the decision that they have applied.
+    pub(super) async fn prepare(&self) -> Result<Decision, Error> {
+        let decision = self.decide().await?;
+        if decision.settings.increment != self.planned().settings.increment {
+            let what = format!(
+                "the increment of {} has changed since the preview",
+                self.sequence.group.name
+            );
+            return Err(Finding::new(what, "run the command again").into());
+        }
+        self.import(&decision, Run::Real).await?;
+        each(self.parts(), async |part| self.cap(part, &decision).await).await?;
+
+        // The buffers' ids may be stored on a new shard, or too old for the new setting.
+        let limits_age = |part| matches!(decision.change_of(part), Some(Mode::MaxAgeMs(_)));
+        if decision.import.is_some() || self.parts().iter().any(limits_age) {
+            self.discard().await?;
+        }
+        each(self.parts(), async |part| self.fill(part, &decision).await).await?;
+        Ok(decision)
+    }
+
+    /// Returns the record of a shard whose local sequences are capped.
+    fn record(&self, part: &Part<'_>, decision: &Decision) -> SequenceRecord {
+        let mut record = SequenceRecord {
+            name: self.sequence.group.name.to_string(),
+            settings: Some(decision.settings),
+            mode: decision.mode_of(part),
+            keys: part.converted.iter().map(|key| key.owned_path()).collect(),
+            locals: part.record.map(|it| it.locals.clone()).unwrap_or_default(),
+        };
+        for local in &part.locals {
+            let original = part.survey.records.before_cap(local.sequence);
+            record.put(LocalRecord {
+                original: original.unwrap_or(local.sequence).clone(),
+                cap: decision.limits.cap_of(part.shard().id, local.sequence),
+            });
+        }
+        record
+    }
+
+    async fn cap(&self, part: &Part<'_>, decision: &Decision) -> Result<(), Error> {
+        let record = self.record(part, decision);
+        if part.locals.is_empty() && part.record != Some(&record) {
+            return part.shard().execute(&record.statement(), End::Commit).await;
+        }
+        for local in &part.locals {
+            let relation = &local.sequence.relation;
+            let Some(cap) = decision.limits.cap_of(part.shard().id, local.sequence) else {
+                continue;
+            };
+            let ddl = Ddl {
+                subject: relation,
+                keys: &[],
+                statement: format!(
+                    "SELECT highwater.cap({}, {cap}); {}",
+                    literal(relation),
+                    record.statement()
+                ),
+                end: End::Commit,
+            };
+            ddl.run(part.shard(), self.options.lock_timeout).await?;
+        }
+        Ok(())
+    }
+
+    /// Fills a buffer. Taking an id from an empty reserve proves that the shard can lease, whereas
+    /// the rest is optional. `next_id` may still be the stand-in.
+    async fn fill(&self, part: &Part<'_>, decision: &Decision) -> Result<(), Error> {
+        if decision.mode_of(part).is_none() {
+            return Ok(());
+        }
+        let name = literal(&self.sequence.group.name);
+        let timeout = sql::statement_timeout(FILL_WAIT);
+        let query = format!(
+            "{timeout};
+             SELECT highwater.take_slowly({name}) FROM highwater.read_buffer({name})
+             WHERE reserve_ms IS NOT NULL AND coalesce(current_ids + spare_ids, 0) = 0;
+             SELECT highwater.fill_reserve({name}, true, true)"
+        );
+        let attempt = async || part.shard().execute(&query, End::Commit).await;
+        for _ in 1..FILL_ATTEMPTS {
+            match attempt().await {
+                // The node is frozen.
+                Err(error) if error.has_state(&[SqlState::QUERY_CANCELED]) => {}
+                // The error may be that of an insert with the previous token or address.
+                Err(error) if error.has_state(&[SqlState::SYSTEM_ERROR]) => sleep(FILL_PAUSE).await,
+                result => return result,
+            }
+        }
+        attempt().await
+    }
+
+    /// Gives the local keys of a shard the shared default, and restores the defaults that are lost.
+    pub(super) async fn switch(
+        &self,
+        part: &Part<'_>,
+        decision: &Decision,
+        end: End,
+    ) -> Result<(), Error> {
+        let name = literal(&self.sequence.group.name);
+        let mut record = self.record(part, decision);
+        for local in &part.locals {
+            record
+                .keys
+                .extend(local.keys.iter().map(|key| key.owned_path()));
+            let source = literal(&local.sequence.relation);
+            let statement = format!(
+                "SELECT highwater.switch_sequence({source}, {name}); {}",
+                record.statement()
+            );
+            self.alter(part, &local.keys, statement, end).await?;
+        }
+        for key in part.lost_keys() {
+            let column = identifier(&key.column);
+            let only = if key.is_partitioned { "" } else { "ONLY" };
+            let statement = format!(
+                "ALTER TABLE {only} {} ALTER {column} SET DEFAULT highwater.next_id({name})",
+                key.relation
+            );
+            self.alter(part, &[key], statement, end).await?;
+        }
+        Ok(())
+    }
+
+    async fn alter(
+        &self,
+        part: &Part<'_>,
+        keys: &[&Key],
+        statement: String,
+        end: End,
+    ) -> Result<(), Error> {
+        let ddl = Ddl {
+            subject: keys.first().map_or("a table", |key| &key.relation),
+            keys,
+            statement,
+            end,
+        };
+        ddl.run(part.shard(), self.options.lock_timeout).await
+    }
+}

@@ -1,0 +1,310 @@
+//! Compares the shards and the cluster with the state that they should have. `check` reports the
+//! result, and `convert` removes the differences. The comparison only reads.
+//!
+//! The rules are those of "Check" in docs/reference/shards.md.
+
+use highwater_client::{Client, Consistency};
+use highwater_common::wire::ProblemCode;
+
+use super::Wanted;
+use super::decision::{Change, Decision, has_code};
+use super::group::{self, Group, Part, Scope};
+use crate::import::existing;
+use crate::postgres::error::{Error, Finding};
+use crate::postgres::installation::{RELEASE, release_numbers};
+use crate::postgres::keys::{Key, LocalSequence, Source};
+use crate::postgres::peers::Peers;
+use crate::postgres::rules::{self, CONVERT_HINT, REPAIR};
+use crate::postgres::survey::Survey;
+
+/// The number of damaged objects that a finding names.
+const NAMED_OBJECTS: usize = 3;
+
+/// A shared sequence, its keys, and the state that they should have.
+#[derive(Debug)]
+pub(in crate::postgres) struct PlannedSequence<'a> {
+    pub(in crate::postgres) group: Group<'a>,
+    pub(in crate::postgres) decision: Decision,
+}
+
+/// A sequence that is marked as local, and still has the cap of an unfinished conversion.
+#[derive(Debug)]
+pub(in crate::postgres) struct StaleCap<'a> {
+    pub(in crate::postgres) survey: &'a Survey,
+    pub(in crate::postgres) sequence: &'a LocalSequence,
+    pub(in crate::postgres) original: &'a LocalSequence,
+}
+
+/// The result of the comparison. Each finding except a warning fails `check`.
+#[derive(Debug)]
+pub(in crate::postgres) struct Comparison<'a> {
+    pub(in crate::postgres) sequences: Vec<PlannedSequence<'a>>,
+    pub(in crate::postgres) stale_caps: Vec<StaleCap<'a>>,
+    pub(in crate::postgres) peers: Peers,
+    /// `convert` removes these.
+    pub(in crate::postgres) differences: Vec<Finding>,
+    /// `convert` changes nothing until the operator has fixed these.
+    pub(in crate::postgres) obstacles: Vec<Finding>,
+    /// Only the operator can decide these, and `convert` leaves them.
+    pub(in crate::postgres) undecided: Vec<Finding>,
+    pub(in crate::postgres) warnings: Vec<Finding>,
+}
+
+impl<'a> Comparison<'a> {
+    /// Compares the selected keys, and the sequences of these other scopes.
+    pub(in crate::postgres) async fn new(
+        surveys: &'a [Survey],
+        client: &Client,
+        wanted: &Wanted,
+        other_scopes: &[Scope],
+    ) -> Result<Self, Error> {
+        let peers = Peers::new(surveys, &wanted.forgotten)?;
+        let mut comparison = Self {
+            sequences: Vec::new(),
+            stale_caps: Vec::new(),
+            differences: Vec::new(),
+            obstacles: rules::disagreements(surveys, &wanted.selection),
+            undecided: Vec::new(),
+            warnings: peers.missing().collect(),
+            peers,
+        };
+        for survey in surveys {
+            comparison.compare_installation(survey);
+            for key in &survey.keys {
+                comparison.account_for(survey, key, wanted);
+            }
+        }
+        let mut groups =
+            group::group_keys(surveys, client, wanted, &mut comparison.obstacles).await?;
+        groups.retain(|it| it.scope == Scope::Selected || other_scopes.contains(&it.scope));
+        comparison.compare_sequences(groups, client, wanted).await?;
+        Ok(comparison)
+    }
+
+    fn compare_installation(&mut self, survey: &Survey) {
+        let shard = &survey.shard;
+        let setup = &shard.setup;
+        self.warnings.extend(shard.version_warning());
+        let release = survey.records.shard.as_ref().map(|it| &it.release);
+        if let Some(release) = release.filter(|it| release_numbers(it) > release_numbers(RELEASE)) {
+            let what = format!("release {release} has converted this shard, and this is {RELEASE}");
+            self.obstacles
+                .push(Finding::new(what, "upgrade this command").on(shard));
+        }
+        if setup.has_stand_in {
+            let what = "highwater.next_id is the stand-in, which counts locally";
+            let hint =
+                "if this database is a shard, run `highwater postgres convert` on all shards";
+            self.differences.push(Finding::new(what, hint).on(shard));
+            return;
+        }
+
+        let mut differ = |what: &str| {
+            self.differences
+                .push(Finding::new(what, CONVERT_HINT).on(shard))
+        };
+        let damaged = &survey.installation.damaged;
+        if !damaged.is_empty() {
+            let named: Vec<_> = damaged.iter().take(NAMED_OBJECTS).cloned().collect();
+            let mut names = named.join(", ");
+            if damaged.len() > named.len() {
+                names = format!("{names} and {} more", damaged.len() - named.len());
+            }
+            differ(&format!(
+                "these objects in the schema highwater are missing or altered: {names}"
+            ));
+        } else if setup.server.is_some() && !setup.has_next_id {
+            differ("the foreign server highwater exists, but highwater.next_id is missing");
+        }
+        if setup.server.is_none() && survey.converted().next().is_some() {
+            differ("the foreign server highwater is missing");
+        }
+    }
+
+    /// Requires that a key's sequence is converted, marked as local, or skipped for a known reason.
+    fn account_for(&mut self, survey: &'a Survey, key: &'a Key, wanted: &Wanted) {
+        let shard = &survey.shard;
+        if !wanted.selection.includes(key) {
+            return;
+        }
+        let undecided = match &key.source {
+            Source::Marked(sequence) => {
+                if let Some(original) = survey.records.before_cap(sequence) {
+                    let what = format!(
+                        "{key} is marked as local, but is capped at {}",
+                        sequence.max_value
+                    );
+                    self.differences
+                        .push(Finding::new(what, CONVERT_HINT).on(shard));
+                    self.stale_caps.push(StaleCap {
+                        survey,
+                        sequence,
+                        original,
+                    });
+                }
+                return;
+            }
+            Source::Unsupported(sequence) => {
+                Finding::new(format!("{key} counts locally"), sequence.mark_hint())
+            }
+            Source::Named(sequence) => Finding::new(
+                format!(
+                    "the sequence {} counts locally, and no default calls it",
+                    sequence.relation
+                ),
+                format!(
+                    "if its values are keys, shards repeat them; {}",
+                    sequence.mark_hint()
+                ),
+            ),
+            Source::LateBound(sequence) => Finding::new(
+                format!("{key} counts locally, through a default that `convert` cannot switch"),
+                format!(
+                    "run {}; and then `highwater postgres convert`, or mark it as in docs/reference/shards.md#keys",
+                    key.bind_statement(sequence)
+                ),
+            ),
+            // The comparison of its shared sequence covers a key with one. No local sequence supplies the others.
+            Source::Highwater { .. }
+            | Source::Lost { .. }
+            | Source::Local(_)
+            | Source::MarkedTable
+            | Source::Migrations
+            | Source::Extension
+            | Source::Function
+            | Source::Application => return,
+        };
+        self.undecided.push(undecided.on(shard));
+    }
+
+    async fn compare_sequences(
+        &mut self,
+        groups: Vec<Group<'a>>,
+        client: &Client,
+        wanted: &Wanted,
+    ) -> Result<(), Error> {
+        let mut readings = Vec::new();
+        for group in groups {
+            match group.read().await {
+                Ok(reading) => readings.push((group, reading)),
+                Err(Error::Problems(problems)) => self.obstacles.extend(problems),
+                Err(error) => return Err(error),
+            }
+        }
+        let existing = existing::read(client, readings.iter().map(|(it, _)| &it.name)).await?;
+        for (group, reading) in readings {
+            let found = existing.get(&group.name);
+            let is_selected = group.scope == Scope::Selected;
+            // A return to local sequences leaves the buffer of a retired sequence behind.
+            if !is_selected && found.is_none() && is_purged(client, &group).await {
+                continue;
+            }
+            match group.decide(reading, found, wanted) {
+                Ok(decision) => self.add(PlannedSequence { group, decision }),
+                Err(obstacle) => self.obstacles.extend(is_selected.then_some(obstacle)),
+            }
+        }
+        if self
+            .sequences
+            .iter()
+            .any(|it| it.decision.lost_grants.is_some())
+        {
+            self.require_all_shards();
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, sequence: PlannedSequence<'a>) {
+        let PlannedSequence { group, decision } = &sequence;
+        let name = &group.name;
+        if group.scope == Scope::Unselected {
+            self.obstacles
+                .extend(decision.lost_grants.clone().map(|it| Finding {
+                    hint: "select its tables too, so that the command can recover it".to_owned(),
+                    ..it
+                }));
+            return;
+        }
+        let mut differences = Vec::from_iter(decision.lost_grants.clone());
+        let is_missing = matches!(decision.change, Change::Create | Change::Recreate);
+        if is_missing && differences.is_empty() && group.parts.iter().any(Part::is_leasing) {
+            differences.push(Finding::new(
+                format!("the sequence {name} does not exist"),
+                CONVERT_HINT,
+            ));
+        }
+        for part in &group.parts {
+            differences.extend(
+                sequence
+                    .differences_of(part)
+                    .into_iter()
+                    .map(|it| it.on(part.shard())),
+            );
+        }
+        if group.scope == Scope::Selected || !differences.is_empty() {
+            self.differences.extend(differences);
+            self.warnings.extend(decision.warnings.clone());
+            self.sequences.push(sequence);
+        }
+    }
+
+    /// Turns each missing shard into an obstacle, because it may hold the highest ids.
+    fn require_all_shards(&mut self) {
+        let missing: Vec<_> = self.peers.missing().collect();
+        self.warnings.retain(|warning| !missing.contains(warning));
+        self.obstacles.extend(missing.into_iter().map(|it| Finding {
+            what: format!("{}, and may hold ids that the cluster has lost", it.what),
+            ..it
+        }));
+    }
+}
+
+impl PlannedSequence<'_> {
+    fn differences_of(&self, part: &Part<'_>) -> Vec<Finding> {
+        let name = &self.group.name;
+        let mut differences = Vec::new();
+        for local in &part.locals {
+            let hint = format!("{CONVERT_HINT}; {}", local.sequence.mark_hint());
+            let is_capped = part.survey.records.before_cap(local.sequence).is_some();
+            let room = self
+                .decision
+                .limits
+                .room_now(part.shard().id, local.sequence);
+            let cap = match room.filter(|_| is_capped) {
+                Some(room) => format!(", and has room for {room} ids below its cap"),
+                None => String::new(),
+            };
+            let keys = local.keys.iter();
+            differences
+                .extend(keys.map(|key| Finding::new(format!("{key} counts locally{cap}"), &hint)));
+        }
+        for key in part.lost_keys() {
+            differences.push(Finding::new(
+                format!("{key} was converted to {name}, but has no default"),
+                format!("{CONVERT_HINT}, or mark its table as local; see {REPAIR}"),
+            ));
+        }
+        let Some(buffer) = part.buffer.filter(|_| !part.shard().setup.has_stand_in) else {
+            return differences;
+        };
+        let what = if !buffer.is_intact {
+            format!("a part of the buffer of {name} is missing or altered")
+        } else if buffer.increment != self.decision.settings.increment {
+            format!("the increment of {name} has changed")
+        } else if self.decision.settings.time.is_some() && buffer.mode.is_reserve() {
+            format!("{name} is time-based, so the ids of its reserve carry an old time")
+        } else {
+            return differences;
+        };
+        differences.push(Finding::new(what, CONVERT_HINT));
+        differences
+    }
+}
+
+async fn is_purged(client: &Client, group: &Group<'_>) -> bool {
+    let status = client
+        .reads(Consistency::Linearizable)
+        .status(&group.name)
+        .await;
+    status.is_err_and(|error| has_code(&error, ProblemCode::Retired))
+}

@@ -1,0 +1,151 @@
+//! The records that `convert` keeps in a shard. They hold what the catalog cannot show: the state
+//! that the shard should have, and the settings with which a lost sequence is created again.
+//!
+//! Each record is a function that returns its JSON. Unlike a table, a function is in no publication
+//! and in every schema dump, and a data-only restore cannot replace it. The command reads the JSON
+//! from the catalog, so it needs no privilege and no other routine.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use highwater_common::sequence::TimeLayout;
+use serde::{Deserialize, Serialize};
+
+use super::buffer::Mode;
+use super::error::Error;
+use super::keys::{KeyPath, LocalSequence};
+use super::shard::Shard;
+use super::sql::literal;
+
+const QUERY: &str = r"SELECT substring(prosrc FROM '\$record\$(.*)\$record\$') FROM pg_proc
+    JOIN pg_namespace n ON n.oid = pronamespace AND nspname = 'highwater'
+    WHERE proname ~ '^record_of_' AND prosrc ~ '\$record\$'";
+
+/// All records of a shard.
+#[derive(Debug, Default)]
+pub(super) struct Records {
+    /// `None` if only release 0.7.0 or the scripts have converted the shard.
+    pub(super) shard: Option<ShardRecord>,
+    pub(super) sequences: BTreeMap<String, SequenceRecord>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Record {
+    Shard(ShardRecord),
+    Sequence(SequenceRecord),
+}
+
+/// The record of the shard itself.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct ShardRecord {
+    /// The name under which the other shards record this one.
+    pub(super) id: String,
+    /// The address of each other shard that `convert` has listed with this one, by its id.
+    pub(super) peers: BTreeMap<String, String>,
+    /// The start of the names of new sequences.
+    pub(super) prefix: String,
+    /// The release of Highwater that has installed the routines.
+    pub(super) release: String,
+    /// The major release of PostgreSQL that has computed their digests.
+    pub(super) postgres_release: u32,
+    /// The digest of each routine, by its signature.
+    pub(super) routines: BTreeMap<String, String>,
+}
+
+/// The record of one shared sequence on one shard.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct SequenceRecord {
+    pub(super) name: String,
+    pub(super) settings: Option<SharedSettings>,
+    pub(super) mode: Option<Mode>,
+    /// The keys that take their ids from it.
+    pub(super) keys: BTreeSet<KeyPath>,
+    /// The local sequences that it replaces or has replaced.
+    pub(super) locals: Vec<LocalRecord>,
+}
+
+/// The settings of a sequence in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SharedSettings {
+    pub(super) start: u64,
+    pub(super) increment: u64,
+    pub(super) max_value: u64,
+    pub(super) max_lease: u64,
+    pub(super) cache: u64,
+    pub(super) time: Option<TimeLayout>,
+}
+
+/// A local sequence as it was before the conversion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct LocalRecord {
+    pub(super) original: LocalSequence,
+    /// The maximum that `convert` has given it.
+    pub(super) cap: Option<u64>,
+}
+
+impl Records {
+    pub(super) async fn read(shard: &Shard) -> Result<Self, Error> {
+        let mut records = Self::default();
+        for record in shard.read(QUERY).await? {
+            match record {
+                Record::Shard(record) => records.shard = Some(record),
+                Record::Sequence(record) => {
+                    records.sequences.insert(record.name.clone(), record);
+                }
+            }
+        }
+        Ok(records)
+    }
+
+    /// Returns a sequence as it was before its cap, if it still has that cap.
+    pub(super) fn before_cap(&self, sequence: &LocalSequence) -> Option<&LocalSequence> {
+        let cap = u64::try_from(sequence.max_value).ok()?;
+        let locals = self.sequences.values().flat_map(|record| &record.locals);
+        let capped = locals.filter(|it| it.cap == Some(cap));
+        let mut originals = capped.map(|it| &it.original);
+        // A restore changes the number of a sequence, and a migration may change its name.
+        let by_name = originals
+            .clone()
+            .find(|it| it.relation == sequence.relation);
+        let original = by_name.or_else(|| originals.find(|it| it.oid == sequence.oid))?;
+        (original.max_value > sequence.max_value).then_some(original)
+    }
+}
+
+impl ShardRecord {
+    /// Returns the statement that stores the record.
+    pub(super) fn statement(&self) -> String {
+        statement("shard", &Record::Shard(self.clone()))
+    }
+}
+
+impl SequenceRecord {
+    /// Returns the statement that stores the record.
+    pub(super) fn statement(&self) -> String {
+        // A sequence's name can be longer than an identifier.
+        let hash = blake3::hash(self.name.as_bytes()).to_string();
+        statement(&format!("{hash:.16}"), &Record::Sequence(self.clone()))
+    }
+
+    /// Adds the record of a local sequence, or replaces the earlier one.
+    pub(super) fn put(&mut self, local: LocalRecord) {
+        self.locals
+            .retain(|it| it.original.relation != local.original.relation);
+        self.locals.push(local);
+    }
+}
+
+fn statement(subject: &str, record: &Record) -> String {
+    // A dollar sign can only be in a string, where it must not end the quotes.
+    let json = serde_json::json!(record)
+        .to_string()
+        .replace('$', r"\u0024");
+    let body = literal(format!("SELECT $record${json}$record$::pg_catalog.json"));
+    format!(
+        "CREATE OR REPLACE FUNCTION highwater.record_of_{subject}() RETURNS json
+         LANGUAGE sql AS {body};
+         CALL highwater.match_owner('ROUTINE highwater.record_of_{subject}()')"
+    )
+}
