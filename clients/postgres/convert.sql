@@ -1,6 +1,6 @@
 -- Defines the routines that `highwater postgres` calls on a shard. They are not a public interface.
 --
--- The command runs this script after highwater.sql and switch_rules.sql, in one transaction with
+-- The command runs this script after highwater.sql and sequences.sql, in one transaction with
 -- the search_path pg_catalog. It creates no table, so a publication FOR ALL TABLES publishes nothing new.
 -- src/postgres/convert has the order of the steps, and the invariant that this order keeps.
 
@@ -233,23 +233,7 @@ BEGIN
 END $$;
 
 ----------------------------------------------------------------------------------------------------
--- Keys
-
--- Sets the maximum of a local sequence, so that it cannot reach the ids of the shared one.
-CREATE OR REPLACE FUNCTION highwater.cap(source regclass, max_value bigint) RETURNS void
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    s pg_sequence;
-BEGIN
-    SELECT * INTO s FROM pg_sequence WHERE seqrelid = source;
-    IF s.seqmax <> max_value THEN
-        EXECUTE format('ALTER SEQUENCE %s MINVALUE %s START %s MAXVALUE %s',
-            source, least(s.seqmin, max_value - 1), least(s.seqstart, max_value), max_value);
-    END IF;
-EXCEPTION WHEN invalid_parameter_value THEN
-    RAISE check_violation USING MESSAGE = format('%s has already passed its margin, which ends at %s', source, max_value),
-        HINT = 'run the command again with a larger --margin';
-END $$;
+-- Buffers
 
 -- Creates, changes or repairs buffers. Both objects have an entry for each sequence. See "Buffers" in highwater.sql.
 CREATE OR REPLACE FUNCTION highwater.set_buffers(increments jsonb, settings jsonb) RETURNS void

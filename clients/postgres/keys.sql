@@ -55,9 +55,10 @@ WITH columns AS MATERIALIZED (
 )
 SELECT jsonb_build_object(
     'relation', k.oid::regclass::text,
+    'relation_oid', k.oid::bigint,
     'schema', names[1],
     'table', names[2],
-    'column', attname,
+    'column', k.attname,
     'max_value', least(max_value, 9223372036854775807),
     'is_inherited', attinhcount > 0,
     'is_foreign', k.relkind = 'f',
@@ -70,6 +71,22 @@ SELECT jsonb_build_object(
     'sequence_min', seqmin,
     'sequence_start', seqstart,
     'sequence_max', seqmax,
+    'sequence_increment', seqincrement,
+    'owns_sequence', (owned_sequence = sequence_id) IS TRUE,
+    -- highwater.restore_sequence creates the sequence again from this text.
+    'sequence_definition', CASE WHEN $1::oid[] IS NULL AND s.oid IS NOT NULL THEN jsonb_strip_nulls(jsonb_build_object(
+        'type', seqtypid::regtype::text,
+        'cache', seqcache,
+        'is_unlogged', s.relpersistence = 'u',
+        'comment', obj_description(s.oid, 'pg_class'),
+        'owner', s.relowner::regrole::text,
+        'is_owned', owning.attnum IS NOT NULL,
+        'identity', nullif(owning.attidentity, ''),
+        'grants', (SELECT jsonb_agg(jsonb_build_object('role', CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END,
+            'name', privilege_type, 'is_grantable', is_grantable)) FROM aclexplode(s.relacl) WHERE grantee <> s.relowner),
+        'roles_without_usage', (SELECT jsonb_agg(r.oid::regrole::text ORDER BY rolname) FROM pg_roles r WHERE CASE
+            WHEN owning.attidentity <> '' OR rolname ~ '^pg_' OR has_sequence_privilege(r.oid, s.oid, 'USAGE, UPDATE') THEN false
+            ELSE has_any_column_privilege(r.oid, coalesce(owning.attrelid, k.oid), 'INSERT') END)))::text END,
     'source', CASE
         WHEN shared_sequence IS NOT NULL THEN 'highwater'
         WHEN EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid IN (k.oid, sequence_id) AND deptype = 'e')
@@ -94,6 +111,10 @@ FROM keys k
 LEFT JOIN pg_sequence ON seqrelid = sequence_id
 LEFT JOIN pg_class s ON s.oid = sequence_id
 LEFT JOIN pg_namespace n ON n.oid = s.relnamespace
+LEFT JOIN LATERAL (
+    SELECT attrelid, attnum, attidentity FROM pg_depend JOIN pg_attribute ON (attrelid, attnum) = (refobjid, refobjsubid)
+    WHERE (classid, objid, refclassid) = ('pg_class'::regclass, s.oid, 'pg_class'::regclass) LIMIT 1
+) AS owning ON true
 -- pg_repack and pg-osc log the changes to a table while they rebuild it.
 WHERE NOT (names[1] = 'repack' AND names[2] ~ '^(log|table)_[0-9]+$' OR names[2] ~ '^pgosc_(at|st)_')
-ORDER BY names, attinhcount, k.oid, attname
+ORDER BY names, attinhcount, k.oid, k.attname

@@ -21,12 +21,14 @@ const WIDE_IDS: u64 = 1_000_000_000_000;
 /// The smallest reserve of a wide key.
 const WIDE_FLOOR: u64 = 100_000;
 
-/// The setting of a buffer, as `highwater.settings()` stores it.
+/// The setting of a key. `highwater.settings()` stores that of each buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Mode {
     ReserveMs(u64),
     MaxAgeMs(u64),
+    /// Each shard's own sequence has a range, and no buffer is needed.
+    Native,
 }
 
 impl Mode {
@@ -79,7 +81,10 @@ pub(super) async fn read_modes(
     shard: &Shard,
     records: &Records,
 ) -> Result<BTreeMap<String, Setting>, Error> {
-    let recorded = records.sequences.values();
+    let recorded = records
+        .sequences
+        .values()
+        .filter(|it| it.mode != Some(Mode::Native));
     let recorded = recorded.filter_map(|it| Some((it.name.clone(), Setting::Lost(it.mode?))));
     let present = settings(shard).await?.into_iter();
     let present = present.map(|(name, mode)| (name, Setting::Present(mode)));

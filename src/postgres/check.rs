@@ -42,10 +42,15 @@ pub(crate) struct ShardReport {
 impl ShardReport {
     pub(crate) fn of(survey: &Survey) -> Self {
         let names: BTreeSet<_> = survey.converted().map(|(_, name)| name).collect();
+        let native: BTreeSet<_> = survey
+            .ranges
+            .values()
+            .map(|(name, _)| name.as_str())
+            .collect();
         let used = names.iter().filter_map(|name| survey.buffers.get(*name));
         Self {
             shard: survey.shard.to_string(),
-            sequences: names.len(),
+            sequences: names.len() + native.difference(&names).count(),
             buffers: used.cloned().collect(),
         }
     }
@@ -57,7 +62,7 @@ pub(crate) async fn run(
     selection: Selection,
 ) -> Result<Report, Error> {
     Error::unless_empty(selection.unmatched(surveys))?;
-    let cluster = client.cluster_id().await?;
+
     let covers_all = selection.tables.is_empty();
     let scopes = Vec::from_iter(covers_all.then_some(Scope::Keyless));
     let wanted = Wanted {
@@ -66,6 +71,7 @@ pub(crate) async fn run(
     };
     let comparison = Comparison::new(surveys, client, &wanted, &scopes).await?;
     let selection = &wanted.selection;
+    let cluster = comparison.cluster;
 
     let mut problems = [
         comparison.obstacles,
@@ -83,7 +89,7 @@ pub(crate) async fn run(
         let has_problem = problems
             .iter()
             .any(|it| it.shards.contains(&survey.shard.to_string()));
-        if !has_problem && survey.converted().next().is_none() {
+        if !has_problem && survey.converted().next().is_none() && survey.ranges.is_empty() {
             let what = "this database has no converted key";
             warnings.push(Finding::new(what, "check that it is a shard").on(&survey.shard));
         }
@@ -121,7 +127,7 @@ fn shard_warnings(survey: &Survey, selection: &Selection) -> Vec<Finding> {
             "if its ids are unique or may repeat, add --skip for its table",
         ));
     }
-    if setup.has_stand_in || survey.converted().next().is_none() {
+    if setup.has_stand_in || survey.linked_keys().next().is_none() {
         return warnings;
     }
     if !setup.has_guard {

@@ -11,13 +11,8 @@ use super::shard::{End, Shard};
 use super::sql::{self, literal};
 use super::survey::Survey;
 
-/// Removes the guard and the token, and lets stand_in.sql replace the function.
-const UNLINK: &str = "SET LOCAL highwater.detaching = on;
-    DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
-    DROP EVENT TRIGGER IF EXISTS highwater_check_defaults;
-    DROP EVENT TRIGGER IF EXISTS highwater_protect_schema;
-    DROP FUNCTION IF EXISTS highwater.set_token;
-    DROP SERVER IF EXISTS highwater CASCADE;";
+/// Lets stand_in.sql replace the function.
+const DETACHING: &str = "SET LOCAL highwater.detaching = on;";
 
 /// A sequence that now counts locally.
 #[derive(Debug, Serialize)]
@@ -35,6 +30,9 @@ pub(crate) async fn require_copy(survey: &Survey) -> Result<(), Error> {
             docs/reference/shards.md#detach";
         Err(Finding::new(what, hint).on(shard).into())
     };
+    if survey.has_own_range() {
+        return refuse("this database is a shard, or a clone of a shard's files");
+    }
     if shard.setup.has_stand_in {
         return Ok(());
     }
@@ -72,7 +70,10 @@ pub(crate) async fn run(survey: &Survey) -> Result<Vec<Detached>, Error> {
     for name in survey.buffers.keys() {
         sequences.entry(name).or_default();
     }
-    let mut statements = vec![UNLINK.to_owned(), sql::STAND_IN.to_owned()];
+    let mut statements = vec![
+        format!("{DETACHING} {};", sql::UNLINK),
+        sql::STAND_IN.to_owned(),
+    ];
     let mut detached = Vec::new();
     for (name, keys) in sequences {
         let stored_id = if keys.is_empty() {

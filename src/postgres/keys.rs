@@ -15,6 +15,7 @@ pub(super) type KeyPath = [String; 3];
 pub(super) struct Key {
     /// The qualified and quoted name of the table or partition.
     pub(super) relation: String,
+    pub(super) relation_oid: u32,
     /// For a partition, these two name its partitioned table.
     pub(super) schema: String,
     pub(super) table: String,
@@ -23,6 +24,10 @@ pub(super) struct Key {
     pub(super) is_inherited: bool,
     pub(super) is_foreign: bool,
     pub(super) is_partitioned: bool,
+    pub(super) owns_sequence: bool,
+    /// Whether code calls the key's sequence by its name, so that only a native one can replace it.
+    #[serde(skip)]
+    pub(super) is_called_by_name: bool,
     /// The table's owner, if the connected role lacks its privileges.
     pub(super) other_owner: Option<String>,
     #[serde(flatten)]
@@ -58,7 +63,7 @@ pub(super) enum Source {
 }
 
 /// A sequence of the shard itself.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct LocalSequence {
     /// The qualified and quoted name.
     #[serde(rename = "sequence")]
@@ -75,6 +80,11 @@ pub(super) struct LocalSequence {
     pub(super) start: i64,
     #[serde(rename = "sequence_max")]
     pub(super) max_value: i64,
+    #[serde(rename = "sequence_increment")]
+    pub(super) increment: i64,
+    /// The JSON with its kind, its type, its owner and its grants.
+    #[serde(rename = "sequence_definition")]
+    pub(super) definition: Option<String>,
 }
 
 impl LocalSequence {
@@ -86,6 +96,14 @@ impl LocalSequence {
 }
 
 impl Source {
+    /// Returns the key's own sequence, if that can have a range.
+    pub(super) fn local_sequence(&self) -> Option<&LocalSequence> {
+        match self {
+            Self::Local(it) | Self::Named(it) | Self::LateBound(it) => Some(it),
+            _ => None,
+        }
+    }
+
     /// Returns the reason why `convert` skips such a key, if it does.
     pub(super) fn skip_reason(&self) -> Option<&'static str> {
         match self {
@@ -118,6 +136,11 @@ impl Key {
         )
     }
 
+    /// Returns whether the key stands for a sequence that belongs to no column.
+    pub(super) fn is_free_sequence(&self) -> bool {
+        self.column.is_empty()
+    }
+
     pub(super) fn owned_path(&self) -> KeyPath {
         self.path().map(str::to_owned)
     }
@@ -137,7 +160,7 @@ impl Display for Key {
             write!(f, "{}.", self.schema)?;
         }
         f.write_str(&self.table)?;
-        if !self.column.is_empty() {
+        if !self.is_free_sequence() {
             write!(f, ".{}", self.column)?;
         }
         Ok(())

@@ -14,7 +14,7 @@ use tokio::sync::OnceCell;
 use tokio_postgres::error::SqlState;
 
 use super::error::{Error, Finding};
-use super::shard::{End, Shard, Transaction};
+use super::shard::{End, Transaction, each};
 use super::sql::{self, array, literal, statement_timeout};
 use super::survey::Survey;
 
@@ -224,7 +224,7 @@ async fn probe_node(
 ) -> Result<Result<String, String>, Error> {
     // With the routines of release 0.7.0, only a role that may lease can probe.
     let setup = &transaction.shard().setup;
-    let function = if setup.needs_record {
+    let function = if setup.has_inspector {
         "inspect_node"
     } else {
         "probe_node"
@@ -262,7 +262,8 @@ pub(super) struct Linker<'a> {
     client: &'a Client,
     cluster: String,
     changes: ServerOptions,
-    new_server: &'a ServerOptions,
+    /// `None` if no shard needs a link.
+    new_server: Option<&'a ServerOptions>,
     token: OnceCell<(TokenName, TokenSecret)>,
     /// Whether a shard may have committed the token.
     is_token_used: Cell<bool>,
@@ -272,7 +273,7 @@ impl<'a> Linker<'a> {
     pub(super) async fn new(
         client: &'a Client,
         listener: &Listener,
-        new_server: &'a ServerOptions,
+        new_server: Option<&'a ServerOptions>,
     ) -> Result<Self, Error> {
         Ok(Self {
             client,
@@ -284,17 +285,28 @@ impl<'a> Linker<'a> {
         })
     }
 
-    /// Fails if a shard still reaches another cluster, which would keep granting the same ids.
-    pub(super) async fn require_no_other_cluster(&self, shard: &Shard) -> Result<(), Error> {
-        if shard.setup.server.is_none() {
-            return Ok(());
+    /// Fails if a shard still reaches another cluster, which would keep granting the same ids, or if
+    /// its new link would fail. It changes no shard.
+    pub(super) async fn rehearse(&self, surveys: &[Survey]) -> Result<(), Error> {
+        let shards = surveys.iter().map(|survey| &survey.shard);
+        let linked = shards.filter(|it| it.setup.server.is_some() || self.new_server.is_some());
+        let rehearsed = each(linked, async |shard| {
+            let work = async |transaction: Transaction<'_>| {
+                // The routines may be damaged or missing.
+                transaction.execute(&sql::install()).await?;
+                if shard.setup.server.is_some() {
+                    self.require_same_cluster(transaction).await?;
+                }
+                self.link(transaction, &[]).await
+            };
+            Box::pin(shard.transaction(End::Rollback, work)).await
+        })
+        .await;
+        self.is_token_used.set(false);
+        if rehearsed.is_err() {
+            self.revoke_unused_token().await;
         }
-        let work = async |transaction: Transaction<'_>| {
-            // The routines may be damaged or missing. The rollback removes them again.
-            transaction.execute(&sql::install()).await?;
-            self.require_same_cluster(transaction).await
-        };
-        Box::pin(shard.transaction(End::Rollback, work)).await
+        rehearsed.map(drop)
     }
 
     /// Fails if the shard's present addresses reach another cluster, and not this one.
@@ -314,7 +326,9 @@ impl<'a> Linker<'a> {
         sequences: &[&str],
     ) -> Result<Vec<Finding>, Error> {
         let shard = transaction.shard();
-        let mut options = self.new_server;
+        let Some(mut options) = self.new_server else {
+            return Ok(Vec::new());
+        };
         if let Some(current) = &shard.setup.server {
             options = &self.changes;
             // New addresses must not move a shard away from the cluster of its stored ids.

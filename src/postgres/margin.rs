@@ -48,7 +48,11 @@ impl Counter {
         value + self.increment - 1
     }
 
-    fn highest_id(&self) -> u64 {
+    pub(super) fn value(&self) -> u64 {
+        self.value
+    }
+
+    pub(super) fn highest_id(&self) -> u64 {
         self.block_end(self.value.max(self.stored_id))
     }
 
@@ -227,7 +231,7 @@ impl Usage {
         })
     }
 
-    fn highest_id(&self) -> u64 {
+    pub(super) fn highest_id(&self) -> u64 {
         let ids = self.counters.iter().map(Counter::highest_id);
         ids.chain(self.stand_in_id).max().unwrap_or(0)
     }

@@ -1,4 +1,4 @@
-//! Converts the keys of PostgreSQL shards to shared sequences, checks them, and detaches copies.
+//! Converts the keys of PostgreSQL shards to shared sequences, checks them, and undoes that.
 //! docs/reference/shards.md describes the rules.
 //!
 //! `survey` reads the shards, and `plan` compares them with the state that they should have.
@@ -29,3 +29,4 @@ pub(crate) mod selection;
 pub(crate) mod shard;
 mod sql;
 pub(crate) mod survey;
+pub(crate) mod uninstall;

@@ -99,7 +99,7 @@ fn unprefixed_candidates(sequence: &LocalSequence, keys: &[&Key]) -> [String; 3]
         own.extend(keys);
     }
     let base = match own.as_slice() {
-        [key] => usual_name(key),
+        [key] if !key.is_free_sequence() => usual_name(key),
         _ => valid_name(&sequence.name),
     };
     let imported = format!("{}.{}", sequence.schema, sequence.name);

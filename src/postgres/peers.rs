@@ -32,7 +32,7 @@ impl Peers {
             let recorded = recorded.map(|record| record.id.clone());
             // An interrupted run must choose the same id again. A clone of a shard's files also
             // has its location, but not its address.
-            let location = &shard.setup.location;
+            let location = &shard.setup.location();
             let mut candidates = recorded.into_iter().chain([hash(location)]);
             let id = candidates.find(|id| !listed.contains_key(id));
             let id = id.unwrap_or_else(|| hash(&format!("{location} {shard}")));

@@ -14,18 +14,36 @@ const SAMPLED_IDS: usize = 10;
 
 /// Returns the highest id of these keys, or 0 if they have no positive one.
 pub(super) async fn stored_id(shard: &Shard, keys: &[&Key]) -> Result<u64, Error> {
+    highest_stored(shard, keys, |_| String::new()).await
+}
+
+/// Returns the highest id of these keys that is at most `limit`, or 0.
+pub(super) async fn stored_id_up_to(
+    shard: &Shard,
+    keys: &[&Key],
+    limit: u64,
+) -> Result<u64, Error> {
+    highest_stored(shard, keys, |column| format!("WHERE {column} <= {limit}")).await
+}
+
+async fn highest_stored(
+    shard: &Shard,
+    keys: &[&Key],
+    filter: impl Fn(&str) -> String,
+) -> Result<u64, Error> {
     let mut highest = 0;
-    for key in keys {
+    for key in keys.iter().filter(|key| !key.is_free_sequence()) {
         // The query of a table covers its partitions, which the role may be unable to read.
         let is_parent = |other: &&Key| !other.is_inherited && other.path() == key.path();
         if key.is_inherited && keys.iter().any(is_parent) {
             continue;
         }
         let query = format!(
-            "SELECT trunc(least(greatest(max({})::numeric, 0), {})) FROM {}",
+            "SELECT trunc(least(greatest(max({})::numeric, 0), {})) FROM {} {}",
             identifier(&key.column),
             i64::MAX,
-            key.relation
+            key.relation,
+            filter(&identifier(&key.column))
         );
         let found = shard.read(&query).await.map_err(explain_denial)?;
         highest = found.into_iter().fold(highest, u64::max);
@@ -75,7 +93,15 @@ pub(super) async fn counter(
             key.relation
         )
     };
-    let samples: Vec<_> = keys.iter().map(is_between_values).collect();
+    // Nothing shows how the values of a free sequence are used, so each may be a block.
+    let has_blocks = |key: &&Key| {
+        if key.is_free_sequence() {
+            "true".to_owned()
+        } else {
+            is_between_values(key)
+        }
+    };
+    let samples: Vec<_> = keys.iter().map(has_blocks).collect();
     let query = format!(
         "SELECT json_build_object('value', greatest(last_value, 0), 'increment', seqincrement,
             'max_value', seqmax, 'stored_id', {stored_id},

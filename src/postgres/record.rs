@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::buffer::Mode;
 use super::error::Error;
-use super::keys::{KeyPath, LocalSequence};
-use super::shard::Shard;
+use super::keys::{Key, KeyPath, LocalSequence};
+use super::shard::{DatabaseNames, Setup, Shard};
 use super::sql::literal;
 
 const QUERY: &str = r"SELECT substring(prosrc FROM '\$record\$(.*)\$record\$') FROM pg_proc
@@ -51,6 +51,8 @@ pub(super) struct ShardRecord {
     pub(super) postgres_release: u32,
     /// The digest of each routine, by its signature.
     pub(super) routines: BTreeMap<String, String>,
+    /// Whether `convert` has created the extension, which `uninstall` then drops.
+    pub(super) has_created_dblink: bool,
 }
 
 /// The record of one shared sequence on one shard.
@@ -58,9 +60,13 @@ pub(super) struct ShardRecord {
 #[serde(default)]
 pub(super) struct SequenceRecord {
     pub(super) name: String,
+    /// The id of the cluster that has granted the ids in its buffer.
+    pub(super) cluster: Option<String>,
     pub(super) settings: Option<SharedSettings>,
     pub(super) mode: Option<Mode>,
-    /// The keys that take their ids from it.
+    /// The size of a native range, if the operator has chosen it.
+    pub(super) range_size: Option<u64>,
+    /// The keys whose defaults take their ids from it.
     pub(super) keys: BTreeSet<KeyPath>,
     /// The local sequences that it replaces or has replaced.
     pub(super) locals: Vec<LocalRecord>,
@@ -83,6 +89,66 @@ pub(super) struct LocalRecord {
     pub(super) original: LocalSequence,
     /// The maximum that `convert` has given it.
     pub(super) cap: Option<u64>,
+    /// Its ids, if it is native.
+    pub(super) range: Option<NativeRange>,
+    pub(super) keys: BTreeSet<KeyPath>,
+    /// The key that it belongs to.
+    pub(super) owner: Option<KeyPath>,
+}
+
+/// The part of a shared sequence that one native sequence has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NativeRange {
+    /// The bounds and the increment of the native sequence.
+    pub(super) first: u64,
+    pub(super) last: u64,
+    pub(super) increment: u64,
+    /// The size that was requested.
+    pub(super) size: u64,
+    /// The shared sequence's mark at the end of the range.
+    pub(super) mark: u64,
+    pub(super) owner: DatabaseNames,
+}
+
+impl LocalRecord {
+    pub(super) fn new(
+        original: LocalSequence,
+        keys: &[&Key],
+        cap: Option<u64>,
+        range: Option<NativeRange>,
+    ) -> Self {
+        let owner = keys.iter().find(|key| key.owns_sequence);
+        Self {
+            original,
+            cap,
+            range,
+            keys: keys.iter().map(|key| key.owned_path()).collect(),
+            owner: owner.map(|key| key.owned_path()),
+        }
+    }
+}
+
+impl NativeRange {
+    /// Returns whether a sequence has the bounds and the increment of the range.
+    pub(super) fn confines(&self, sequence: &LocalSequence) -> bool {
+        let found = [sequence.min_value, sequence.max_value, sequence.increment];
+        found.map(|it| u64::try_from(it).ok()) == [self.first, self.last, self.increment].map(Some)
+    }
+
+    /// Returns whether the key is in the table that had the range.
+    pub(super) fn is_anchored_at(&self, key: &Key) -> bool {
+        self.owner.has_relation(key.relation_oid)
+    }
+
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.first <= other.last && other.first <= self.last
+    }
+
+    /// Returns whether this database has received the range, and not one that it is a copy of.
+    pub(super) fn belongs_to(&self, setup: &Setup, keys: &[&Key]) -> bool {
+        keys.iter()
+            .any(|key| self.owner.matches(&setup.names(key.relation_oid)))
+    }
 }
 
 impl Records {
@@ -146,6 +212,6 @@ fn statement(subject: &str, record: &Record) -> String {
     format!(
         "CREATE OR REPLACE FUNCTION highwater.record_of_{subject}() RETURNS json
          LANGUAGE sql AS {body};
-         CALL highwater.match_owner('ROUTINE highwater.record_of_{subject}()')"
+         CALL highwater.adopt('highwater.record_of_{subject}()')"
     )
 }

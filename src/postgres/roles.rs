@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::buffer::Mode;
 use super::error::{Error, Finding};
 use super::keys::Key;
 use super::plan::{Part, PlannedSequence};
@@ -27,7 +28,7 @@ impl<'a> Tables<'a> {
     pub(super) fn converted(survey: &'a Survey, selection: &Selection) -> Self {
         let mut tables = Self::default();
         for (key, name) in survey
-            .converted()
+            .linked_keys()
             .filter(|(key, _)| selection.includes(key))
         {
             match survey.buffers.get(name) {
@@ -45,6 +46,7 @@ impl<'a> Tables<'a> {
             let keys = group.part(shard).into_iter().flat_map(Part::keys);
             let keys = keys.map(|key| (key, group.name.as_str()));
             match decision.mode {
+                Some(Mode::Native) => {}
                 Some(_) => tables.buffered.extend(keys),
                 None => tables.unbuffered.extend(keys),
             }

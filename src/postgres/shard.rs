@@ -8,8 +8,8 @@ use std::fmt::{self, Display};
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio_postgres::SimpleQueryMessage;
 use tokio_postgres::types::Type;
 
@@ -44,12 +44,15 @@ const SETUP: &str = "SELECT json_build_object(
     'role', quote_ident(current_user),
     'is_replica', pg_is_in_recovery(),
     'identity', concat(extract(epoch FROM pg_postmaster_start_time()), ' ', current_database()),
-    'location', (SELECT system_identifier || '/' || oid FROM pg_control_system(), pg_database
-        WHERE datname = current_database()),
+    'server_id', (SELECT system_identifier::text FROM pg_control_system()),
+    'database', current_database(),
+    'database_oid', (SELECT oid::bigint FROM pg_database WHERE datname = current_database()),
+    'has_dblink', EXISTS (SELECT FROM pg_extension WHERE extname = 'dblink'),
     'has_routines', 'is_shard' = ANY (routines),
     'has_next_id', 'next_id' = ANY (routines),
     'has_settings', 'settings' = ANY (routines),
-    'needs_record', 'inspect_node' = ANY (routines),
+    'has_inspector', 'inspect_node' = ANY (routines),
+    'needs_record', 'adopt' = ANY (routines),
     'has_stand_in', has_stand_in,
     'has_guard', (SELECT count(*) = 2 + ('inspect_node' = ANY (routines))::integer
         FROM pg_event_trigger WHERE evtenabled IN ('O', 'A')
@@ -73,8 +76,12 @@ pub(super) struct Setup {
     is_replica: bool,
     /// This differs between any two running databases, also between clones of the same files.
     pub(super) identity: String,
-    /// The numbers of the server and the database, which a restart does not change.
-    pub(super) location: String,
+    server_id: String,
+    database: String,
+    database_oid: u32,
+    pub(super) has_dblink: bool,
+    /// Whether a read-only role can probe the nodes.
+    pub(super) has_inspector: bool,
     /// Whether `convert` has run in this database or in its original.
     pub(super) has_routines: bool,
     pub(super) has_next_id: bool,
@@ -89,7 +96,42 @@ pub(super) struct Setup {
     pub(super) free_locks: i64,
 }
 
+/// The names of a database. A shard keeps at least one of them through a failover, `pg_upgrade`, a
+/// rename and a restore in place. A copy from a dump or a template has neither.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct DatabaseNames {
+    server_and_name: String,
+    /// `pg_upgrade` keeps the numbers of a database and of its relations.
+    database_oid: u32,
+    relation_oid: u32,
+}
+
+impl DatabaseNames {
+    pub(super) fn matches(&self, other: &Self) -> bool {
+        self.server_and_name == other.server_and_name
+            || (self.database_oid, self.relation_oid) == (other.database_oid, other.relation_oid)
+    }
+
+    pub(super) fn has_relation(&self, oid: u32) -> bool {
+        self.relation_oid == oid
+    }
+}
+
 impl Setup {
+    /// Returns the numbers of the server and the database, which a restart does not change.
+    pub(super) fn location(&self) -> String {
+        format!("{}/{}", self.server_id, self.database_oid)
+    }
+
+    /// Returns the names of the database, given the number of one of its relations.
+    pub(super) fn names(&self, relation_oid: u32) -> DatabaseNames {
+        DatabaseNames {
+            server_and_name: format!("{} {}", self.server_id, self.database),
+            database_oid: self.database_oid,
+            relation_oid,
+        }
+    }
+
     /// Returns the major release of PostgreSQL.
     pub(super) fn release(&self) -> u32 {
         self.version / 10_000

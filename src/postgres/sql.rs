@@ -9,14 +9,23 @@ use super::keys::KeyPath;
 pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequence_uses.sql");
 pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");
 pub(super) const CONSTRAINTS: &str = include_str!("../../clients/postgres/constraints.sql");
+pub(super) const DEPENDENTS: &str = include_str!("../../clients/postgres/dependents.sql");
 pub(super) const REGISTERS: &str = include_str!("../../clients/postgres/registers.sql");
 pub(super) const HELD_ID: &str = include_str!("../../clients/postgres/held_id.sql");
 const ROUTINES: &str = include_str!("../../clients/postgres/routines.sql");
 const KEYS: &str = include_str!("../../clients/postgres/keys.sql");
 const FUNCTION: &str = include_str!("../../clients/postgres/highwater.sql");
 const SWITCH_RULES: &str = include_str!("../../clients/postgres/switch_rules.sql");
+const SEQUENCES: &str = include_str!("../../clients/postgres/sequences.sql");
 const CONVERT: &str = include_str!("../../clients/postgres/convert.sql");
 const GUARD: &str = include_str!("../../clients/postgres/guard.sql");
+
+/// Removes the guard, the link and the token.
+pub(super) const UNLINK: &str = "DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
+    DROP EVENT TRIGGER IF EXISTS highwater_check_defaults;
+    DROP EVENT TRIGGER IF EXISTS highwater_protect_schema;
+    DROP FUNCTION IF EXISTS highwater.set_token;
+    DROP SERVER IF EXISTS highwater CASCADE";
 
 /// A regular expression for a call of `next_id` in a default, up to the name that it captures.
 const NEXT_ID_CALL: &str = r"highwater\.next_id\((?:sequence_name => )?\(*'([^']*)'";
@@ -43,6 +52,11 @@ pub(super) fn routines() -> String {
     ROUTINES.replace("$1::", &format!("{}::", array(names)))
 }
 
+/// Returns the statements that create or upgrade the routines for native sequences.
+pub(super) fn install_native() -> String {
+    format!("CREATE SCHEMA IF NOT EXISTS highwater;\n{SWITCH_RULES}\n{SEQUENCES}")
+}
+
 /// Returns the statements that create or upgrade all routines.
 pub(super) fn install() -> String {
     let keys = literal(expand(KEYS).replace("$2::", "'{}'::"));
@@ -50,7 +64,7 @@ pub(super) fn install() -> String {
     format!(
         "SELECT pg_advisory_xact_lock(hashtextextended('highwater install', 0));
          SET LOCAL highwater.converting = on;
-         {FUNCTION}\n{SWITCH_RULES}\n{CONVERT}
+         {FUNCTION}\n{SWITCH_RULES}\n{SEQUENCES}\n{CONVERT}
          CREATE OR REPLACE FUNCTION highwater.keys(oid[]) RETURNS SETOF jsonb
          LANGUAGE sql STABLE SET search_path FROM CURRENT SET jit = off AS {keys};
          {guard}

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::buffer::{self, Buffer};
+use super::buffer::{self, Buffer, Mode};
 use super::error::Error;
 use super::installation::Installation;
 use super::keys::{Key, LocalSequence, Source};
-use super::record::{Records, SequenceRecord};
+use super::record::{LocalRecord, NativeRange, Records, SequenceRecord};
 use super::shard::{Shard, each};
 use super::{names, sql};
 
@@ -20,11 +20,34 @@ pub(crate) struct Survey {
     pub(super) buffers: BTreeMap<String, Buffer>,
     /// Whether `convert` has run in this database, and not only in one that it is a copy of.
     pub(super) is_original: bool,
+    /// The shared sequence and the range of each native sequence, by its number.
+    pub(super) ranges: BTreeMap<u32, (String, NativeRange)>,
 }
 
 impl Survey {
     pub(crate) async fn read_all(shards: Vec<Shard>) -> Result<Vec<Self>, Error> {
-        each(shards, async |shard| Box::pin(Self::read(shard)).await).await
+        let mut surveys = each(shards, async |shard| Box::pin(Self::read(shard)).await).await?;
+        // A new shard follows the others.
+        let native = surveys.iter().flat_map(Self::native_keys);
+        let native: BTreeSet<_> = native.map(|(key, _)| key.owned_path()).collect();
+        for survey in &mut surveys {
+            survey.include_named(|key| native.contains(&key.owned_path()));
+        }
+        Ok(surveys)
+    }
+
+    /// Makes the sequences that code calls by name convertible, for the native setting.
+    pub(crate) fn include_all_named(&mut self) {
+        self.include_named(|_| true);
+    }
+
+    fn include_named(&mut self, is_included: impl Fn(&Key) -> bool) {
+        for key in self.keys.iter_mut().filter(|key| is_included(key)) {
+            if let Source::Named(sequence) | Source::LateBound(sequence) = &key.source {
+                key.source = Source::Local(sequence.clone());
+                key.is_called_by_name = true;
+            }
+        }
     }
 
     pub(crate) async fn read(shard: Shard) -> Result<Self, Error> {
@@ -43,8 +66,12 @@ impl Survey {
             installation,
             buffers,
             is_original,
+            ranges: BTreeMap::new(),
         };
         survey.find_lost_defaults();
+        survey.match_free_sequences();
+        survey.find_ranges();
+        survey.is_original |= survey.has_own_range();
         Ok(survey)
     }
 
@@ -69,17 +96,141 @@ impl Survey {
                 && !self.records.sequences.contains_key(&usual_name)
                 && !used.contains(&usual_name);
             let recorded = expected.get(&key.owned_path()).copied().cloned();
+            // The partitions of an identity have no default.
+            let is_native = |name: &String| {
+                self.records
+                    .sequences
+                    .get(name)
+                    .is_some_and(|it| it.mode == Some(Mode::Native))
+            };
+            let recorded = recorded.filter(|name| !(key.is_inherited && is_native(name)));
             let sequence = recorded.or(is_orphan.then_some(usual_name));
             if let Some(sequence) = sequence.filter(|it| !present.contains(&table_of(key, it))) {
                 key.source = Source::Lost { sequence };
             }
         }
+        self.keys
+            .retain(|key| !(key.is_inherited && key.source == Source::Application));
+    }
+
+    /// Joins each free sequence with the key that frameworks would name it after, so that the key's type
+    /// and its stored ids count.
+    fn match_free_sequences(&mut self) {
+        let mut keys_by_name = BTreeMap::new();
+        let without_default = self
+            .keys
+            .iter()
+            .enumerate()
+            .filter(|(_, key)| key.source == Source::Application);
+        for (position, key) in without_default {
+            for name in [
+                format!("{}_{}_seq", key.table, key.column),
+                format!("{}_seq", key.table),
+            ] {
+                keys_by_name.insert((key.schema.clone(), name.to_lowercase()), position);
+            }
+        }
+        let mut matched = BTreeMap::new();
+        for free in self
+            .keys
+            .iter()
+            .filter(|key| key.is_free_sequence() && matches!(key.source, Source::Named(_)))
+        {
+            if let Some(position) =
+                keys_by_name.get(&(free.schema.clone(), free.table.to_lowercase()))
+            {
+                matched.entry(*position).or_insert_with(|| free.clone());
+            }
+        }
+        let joined: BTreeSet<_> = matched.values().map(|free| free.relation_oid).collect();
+        for (position, free) in matched {
+            if let Some(key) = self.keys.get_mut(position) {
+                key.source = free.source;
+                key.other_owner = free.other_owner;
+            }
+        }
+        self.keys.retain(|key| !joined.contains(&key.relation_oid));
+    }
+
+    /// Finds the recorded range of each local sequence. A migration can rename a sequence or its table, or
+    /// replace the sequence, so any one of its name, its key and its bounds identifies it.
+    fn find_ranges(&mut self) {
+        let mut unmatched = Vec::new();
+        for (name, record) in &self.records.sequences {
+            unmatched.extend(
+                record
+                    .locals
+                    .iter()
+                    .filter_map(|it| Some((name, it, it.range.as_ref()?))),
+            );
+        }
+        type Test = fn(&LocalRecord, &NativeRange, &Key, &LocalSequence) -> bool;
+        let tests: [Test; 4] = [
+            |record, _, _, sequence| record.original.relation == sequence.relation,
+            |record, range, _, sequence| {
+                record.original.oid == sequence.oid && range.confines(sequence)
+            },
+            |record, _, key, _| !key.is_inherited && record.keys.contains(&key.owned_path()),
+            |_, range, key, sequence| range.confines(sequence) && range.is_anchored_at(key),
+        ];
+        for test in tests {
+            for key in &self.keys {
+                let Some(sequence) = key
+                    .source
+                    .local_sequence()
+                    .filter(|it| !self.ranges.contains_key(&it.oid))
+                else {
+                    continue;
+                };
+                if let Some(position) = unmatched
+                    .iter()
+                    .position(|(_, it, range)| test(it, range, key, sequence))
+                {
+                    let (name, _, range) = unmatched.swap_remove(position);
+                    self.ranges
+                        .insert(sequence.oid, (name.clone(), range.clone()));
+                }
+            }
+        }
+    }
+
+    /// Returns the keys whose sequences have a range, each with its shared sequence and that range.
+    pub(super) fn native_keys(&self) -> impl Iterator<Item = (&Key, &(String, NativeRange))> {
+        (self.keys.iter())
+            .filter_map(|key| Some((key, self.ranges.get(&key.source.local_sequence()?.oid)?)))
+    }
+
+    pub(super) fn has_own_range(&self) -> bool {
+        (self.native_keys()).any(|(key, (_, range))| range.belongs_to(&self.shard.setup, &[key]))
+    }
+
+    pub(super) fn has_sequence(&self, relation: &str) -> bool {
+        let mut sequences = self
+            .keys
+            .iter()
+            .filter_map(|key| key.source.local_sequence());
+        sequences.any(|sequence| sequence.relation == relation)
+    }
+
+    /// Returns the converted keys that take their ids from the cluster, or would with their default.
+    pub(super) fn linked_keys(&self) -> impl Iterator<Item = (&Key, &str)> {
+        self.converted().filter(|(key, name)| {
+            let mode = self
+                .records
+                .sequences
+                .get(*name)
+                .and_then(|record| record.mode);
+            matches!(key.source, Source::Highwater { .. }) || mode != Some(Mode::Native)
+        })
     }
 
     /// Returns the records that list a key which is no longer converted, without those keys.
     pub(super) fn records_without_former_keys(&self) -> impl Iterator<Item = SequenceRecord> {
         let converted = self.converted().map(|(key, name)| (key.owned_path(), name));
-        let converted: BTreeMap<_, _> = converted.collect();
+        let native = self
+            .native_keys()
+            .map(|(key, (name, _))| (key.owned_path(), name.as_str()));
+        let converted: BTreeMap<_, _> = converted.chain(native).collect();
         self.records.sequences.values().filter_map(move |record| {
             let mut current = record.clone();
             (current.keys).retain(|path| converted.get(path) == Some(&record.name.as_str()));

@@ -10,6 +10,7 @@
 //! A stand-in is one function for many sequences. All of those are prepared before it is replaced.
 //! That precedes every switch, because a switched default would call the stand-in.
 
+mod native;
 mod sequence;
 mod setup;
 
@@ -48,30 +49,32 @@ pub(crate) async fn apply(
 ) -> Result<(), Error> {
     let sequences = plan.comparison.sequences.iter();
     let conversions: Vec<_> = sequences
-        .map(|it| Conversion::new(it, client, options))
+        .map(|it| Conversion::new(it, client, &plan.comparison.cluster, options))
         .collect();
     // The cluster could reject a sequence, for example for lack of the admin scope.
     for conversion in &conversions {
         conversion.import(conversion.planned(), Run::Dry).await?;
     }
 
-    let linker = Linker::new(client, &options.listener, &plan.new_server).await?;
+    let linker = Linker::new(client, &options.listener, plan.new_server.as_ref()).await?;
     let lost: Vec<_> = (conversions
         .iter()
         .filter(|it| it.planned().lost_grants.is_some()))
     .collect();
+    // These steps change the cluster without a link, so they need their own proof that it is the right one.
+    if !lost.is_empty() || plan.new_server.is_none() {
+        linker.rehearse(plan.surveys).await?;
+    }
     if !lost.is_empty() {
         report(Progress::Recovering);
-        each(plan.surveys, async |survey| {
-            linker.require_no_other_cluster(&survey.shard).await
-        })
-        .await?;
         for conversion in &lost {
             conversion.recover().await?;
         }
     }
 
-    report(Progress::Linking);
+    if plan.new_server.is_some() {
+        report(Progress::Linking);
+    }
     let linked = setup::set_up_shards(plan, &linker, options).await;
     linker.revoke_unused_token().await;
     let warnings = linked?;
@@ -87,11 +90,16 @@ pub(crate) async fn apply(
     })
     .await?;
     // Shards may have leased from a restored cluster before its marks were raised.
-    for conversion in lost
-        .iter()
-        .filter(|it| it.planned().change == Change::Advance)
-    {
-        conversion.discard().await?;
+    for conversion in &conversions {
+        let decision = conversion.planned();
+        let was_behind = decision.lost_grants.is_some() && decision.change == Change::Advance;
+        if was_behind
+            || conversion
+                .sequence
+                .has_replaced_cluster(&plan.comparison.cluster)
+        {
+            conversion.discard().await?;
+        }
     }
 
     let first_ids = Box::pin(convert_all(plan, &conversions, options, &report)).await?;
@@ -131,13 +139,19 @@ async fn convert_all(
         first_ids.insert(name.clone(), decision.limits.first_id);
 
         // All buffers need the same privileges, so a shard's first one proves them for the others.
-        let is_first = |shard: &mut &Shard| decision.mode.and(group.part(shard)).is_some();
+        let is_buffered = decision.mode.is_some() && !decision.is_native();
+        let is_first = |shard: &mut &Shard| is_buffered && group.part(shard).is_some();
         each(unproven.extract_if(.., is_first), async |shard| {
             let tables = Tables::planned(&plan.comparison.sequences, shard);
             tables.take_as_each_role(shard, name.as_str()).await
         })
         .await?;
-        if options.last_step == LastStep::Switch {
+        if decision.is_native() {
+            // Concurrent advances to the same mark would leave all but one shard without a range.
+            for part in &group.parts {
+                conversion.switch(part, &decision, End::Commit).await?;
+            }
+        } else if options.last_step == LastStep::Switch {
             each(&group.parts, async |part| {
                 conversion.switch(part, &decision, End::Commit).await
             })
@@ -182,6 +196,9 @@ async fn replace_stand_ins(
     conversions: &[Conversion<'_>],
 ) -> Result<BTreeMap<SequenceName, Decision>, Error> {
     let mut prepared = BTreeMap::new();
+    if plan.new_server.is_none() {
+        return Ok(prepared);
+    }
     for conversion in conversions {
         let group = &conversion.sequence.group;
         if group.parts.iter().any(Part::uses_stand_in) {

@@ -5,21 +5,26 @@
 //! 3. Fill the buffers.
 //! 4. Switch the defaults, and drop the local sequences.
 //!
+//! A native key skips step 3, and `native` replaces step 4. A native sequence needs no cap, because it
+//! stays within its range.
+//!
 //! Invariant: before a shard takes an id of the shared sequence, the local sequences of all listed
 //! shards are capped below that id. Only one sequence is capped at a time, so a margin has to last
 //! only for these steps.
 //!
 //! A shard's record changes in the same transaction as the cap or the default that it describes.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use highwater_client::{Client, Run};
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
+use super::native::Assignment;
 use crate::postgres::buffer::{self, Mode};
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::keys::Key;
+use crate::postgres::keys::{Key, LocalSequence};
 use crate::postgres::locks::Ddl;
 use crate::postgres::plan::{Change, Decision, Options, Part, PlannedSequence};
 use crate::postgres::record::{LocalRecord, SequenceRecord};
@@ -38,6 +43,7 @@ const FILL_PAUSE: Duration = Duration::from_millis(1_100);
 pub(super) struct Conversion<'a> {
     pub(super) sequence: &'a PlannedSequence<'a>,
     client: &'a Client,
+    cluster: &'a str,
     options: &'a Options,
 }
 
@@ -45,11 +51,13 @@ impl<'a> Conversion<'a> {
     pub(super) fn new(
         sequence: &'a PlannedSequence<'a>,
         client: &'a Client,
+        cluster: &'a str,
         options: &'a Options,
     ) -> Self {
         Self {
             sequence,
             client,
+            cluster,
             options,
         }
     }
@@ -140,7 +148,10 @@ impl<'a> Conversion<'a> {
 
         // The buffers' ids may be stored on a new shard, or too old for the new setting.
         let limits_age = |part| matches!(decision.change_of(part), Some(Mode::MaxAgeMs(_)));
-        if decision.import.is_some() || self.parts().iter().any(limits_age) {
+        // A key that becomes native must keep its ids until then, even if its link has failed.
+        let is_stale = decision.import.is_some()
+            && (!decision.is_native() || decision.change == Change::Advance);
+        if is_stale || self.parts().iter().any(limits_age) {
             self.discard().await?;
         }
         each(self.parts(), async |part| self.fill(part, &decision).await).await?;
@@ -151,24 +162,51 @@ impl<'a> Conversion<'a> {
     fn record(&self, part: &Part<'_>, decision: &Decision) -> SequenceRecord {
         let mut record = SequenceRecord {
             name: self.sequence.group.name.to_string(),
+            cluster: Some(self.cluster.to_owned()),
             settings: Some(decision.settings),
-            mode: decision.mode_of(part),
+            mode: if decision.is_native() {
+                decision.mode
+            } else {
+                decision.mode_of(part)
+            },
+            range_size: self
+                .options
+                .wanted
+                .range_size
+                .map(NonZeroU64::get)
+                .or(part.record.and_then(|it| it.range_size)),
             keys: part.converted.iter().map(|key| key.owned_path()).collect(),
             locals: part.record.map(|it| it.locals.clone()).unwrap_or_default(),
         };
         for local in &part.locals {
-            let original = part.survey.records.before_cap(local.sequence);
-            record.put(LocalRecord {
-                original: original.unwrap_or(local.sequence).clone(),
-                cap: decision.limits.cap_of(part.shard().id, local.sequence),
-            });
+            let original = LocalSequence {
+                max_value: part
+                    .survey
+                    .records
+                    .before_cap(local.sequence)
+                    .unwrap_or(local.sequence)
+                    .max_value,
+                ..local.sequence.clone()
+            };
+            if local.range.is_some() {
+                // A migration may have renamed the sequence.
+                record.locals.retain(|it| it.range.as_ref() != local.range);
+                record.keys.extend(local.keys_with_default());
+            }
+            let cap = decision.limits.cap_of(part.shard().id, local.sequence);
+            record.put(LocalRecord::new(
+                original,
+                &local.keys,
+                cap,
+                local.range.cloned(),
+            ));
         }
         record
     }
 
     async fn cap(&self, part: &Part<'_>, decision: &Decision) -> Result<(), Error> {
         let record = self.record(part, decision);
-        if part.locals.is_empty() && part.record != Some(&record) {
+        if part.locals.iter().all(|it| it.range.is_some()) && part.record != Some(&record) {
             return part.shard().execute(&record.statement(), End::Commit).await;
         }
         for local in &part.locals {
@@ -194,7 +232,7 @@ impl<'a> Conversion<'a> {
     /// Fills a buffer. Taking an id from an empty reserve proves that the shard can lease, whereas
     /// the rest is optional. `next_id` may still be the stand-in.
     async fn fill(&self, part: &Part<'_>, decision: &Decision) -> Result<(), Error> {
-        if decision.mode_of(part).is_none() {
+        if decision.is_native() || decision.mode_of(part).is_none() {
             return Ok(());
         }
         let name = literal(&self.sequence.group.name);
@@ -218,7 +256,7 @@ impl<'a> Conversion<'a> {
         attempt().await
     }
 
-    /// Gives the local keys of a shard the shared default, and restores the defaults that are lost.
+    /// Runs step 4 on a shard, and restores the defaults that are lost.
     pub(super) async fn switch(
         &self,
         part: &Part<'_>,
@@ -227,10 +265,25 @@ impl<'a> Conversion<'a> {
     ) -> Result<(), Error> {
         let name = literal(&self.sequence.group.name);
         let mut record = self.record(part, decision);
+        if decision.is_native() {
+            let assignment = Assignment {
+                name: &self.sequence.group.name,
+                part,
+                decision,
+                client: self.client,
+                options: self.options,
+                end,
+            };
+            return assignment.run(record).await;
+        }
         for local in &part.locals {
-            record
-                .keys
-                .extend(local.keys.iter().map(|key| key.owned_path()));
+            record.keys.extend(local.keys_with_default());
+            record.put(LocalRecord::new(
+                local.sequence.clone(),
+                &local.keys,
+                None,
+                None,
+            ));
             let source = literal(&local.sequence.relation);
             let statement = format!(
                 "SELECT highwater.switch_sequence({source}, {name}); {}",

@@ -41,6 +41,13 @@ async fn set_up(
 ) -> Result<Vec<Finding>, Error> {
     let shard = transaction.shard();
     let sequences = &plan.comparison.sequences;
+    // A shard that has the function keeps it up to date, although these keys do not need it.
+    let is_linked =
+        shard.setup.server.is_some() || shard.setup.has_routines && !shard.setup.has_stand_in;
+    if plan.new_server.is_none() && !is_linked {
+        transaction.execute(&sql::install_native()).await?;
+        return Ok(Vec::new());
+    }
     if shard.setup.has_stand_in {
         transaction
             .execute("SET LOCAL highwater.keeps_stand_in = on")
@@ -59,8 +66,10 @@ async fn set_up(
 
     let tables = Tables::planned(sequences, shard);
     let mut warnings = linker.link(transaction, &tables.sequences()).await?;
-    tables.grant(transaction).await?;
-    tables.verify(transaction).await?;
+    if plan.new_server.is_some() {
+        tables.grant(transaction).await?;
+        tables.verify(transaction).await?;
+    }
     transaction
         .execute("SELECT highwater.record_shard()")
         .await?;
@@ -92,6 +101,12 @@ async fn write_records(
         release: RELEASE.to_owned(),
         postgres_release: shard.setup.release(),
         routines: installation::digests(transaction).await?,
+        has_created_dblink: !shard.setup.has_dblink && plan.new_server.is_some()
+            || survey
+                .records
+                .shard
+                .as_ref()
+                .is_some_and(|it| it.has_created_dblink),
     };
     let mut statements = vec![record.statement()];
     statements.extend(

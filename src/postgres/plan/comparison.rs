@@ -41,6 +41,7 @@ pub(in crate::postgres) struct Comparison<'a> {
     pub(in crate::postgres) sequences: Vec<PlannedSequence<'a>>,
     pub(in crate::postgres) stale_caps: Vec<StaleCap<'a>>,
     pub(in crate::postgres) peers: Peers,
+    pub(in crate::postgres) cluster: String,
     /// `convert` removes these.
     pub(in crate::postgres) differences: Vec<Finding>,
     /// `convert` changes nothing until the operator has fixed these.
@@ -67,6 +68,7 @@ impl<'a> Comparison<'a> {
             undecided: Vec::new(),
             warnings: peers.missing().collect(),
             peers,
+            cluster: client.cluster_id().await?,
         };
         for survey in surveys {
             comparison.compare_installation(survey);
@@ -91,7 +93,9 @@ impl<'a> Comparison<'a> {
             self.obstacles
                 .push(Finding::new(what, "upgrade this command").on(shard));
         }
-        if setup.has_stand_in {
+        // A migration may have installed the stand-in in a shard whose keys do not need the function.
+        let is_native = !survey.ranges.is_empty() && survey.linked_keys().next().is_none();
+        if setup.has_stand_in && !is_native {
             let what = "highwater.next_id is the stand-in, which counts locally";
             let hint =
                 "if this database is a shard, run `highwater postgres convert` on all shards";
@@ -116,7 +120,7 @@ impl<'a> Comparison<'a> {
         } else if setup.server.is_some() && !setup.has_next_id {
             differ("the foreign server highwater exists, but highwater.next_id is missing");
         }
-        if setup.server.is_none() && survey.converted().next().is_some() {
+        if setup.server.is_none() && survey.linked_keys().next().is_some() {
             differ("the foreign server highwater is missing");
         }
     }
@@ -153,7 +157,8 @@ impl<'a> Comparison<'a> {
                     sequence.relation
                 ),
                 format!(
-                    "if its values are keys, shards repeat them; {}",
+                    "if its values are keys, run `highwater postgres convert --native` with --table {}; {}",
+                    sequence.relation,
                     sequence.mark_hint()
                 ),
             ),
@@ -233,6 +238,14 @@ impl<'a> Comparison<'a> {
                 CONVERT_HINT,
             ));
         }
+        if sequence.has_replaced_cluster(&self.cluster) {
+            let what =
+                "the cluster was restored or replaced, so it may grant ids that the buffers hold";
+            differences.push(Finding::new(
+                what,
+                format!("{CONVERT_HINT}; see docs/reference/shards.md#recovery"),
+            ));
+        }
         for part in &group.parts {
             differences.extend(
                 sequence
@@ -260,10 +273,33 @@ impl<'a> Comparison<'a> {
 }
 
 impl PlannedSequence<'_> {
+    /// Returns whether a buffer was filled by another cluster than the one that has the sequence now. A
+    /// restored cluster may since have granted its ids to another shard, and thereby passed them.
+    pub(in crate::postgres) fn has_replaced_cluster(&self, cluster: &str) -> bool {
+        let buffered = self.group.parts.iter().filter(|part| part.buffer.is_some());
+        let mut recorded = buffered.filter_map(|part| part.record?.cluster.as_ref());
+        self.decision.change != Change::Recreate && recorded.any(|it| it != cluster)
+    }
+
     fn differences_of(&self, part: &Part<'_>) -> Vec<Finding> {
         let name = &self.group.name;
         let mut differences = Vec::new();
         for local in &part.locals {
+            let relation = &local.sequence.relation;
+            if local.range.is_some() {
+                let what = match self
+                    .decision
+                    .ranges
+                    .defects
+                    .get(&(part.shard().id, local.sequence.oid))
+                {
+                    Some(defect) => format!("the sequence {relation} {defect}"),
+                    None if self.decision.is_native() => continue,
+                    None => format!("the sequence {relation} is still native"),
+                };
+                differences.push(Finding::new(what, CONVERT_HINT));
+                continue;
+            }
             let hint = format!("{CONVERT_HINT}; {}", local.sequence.mark_hint());
             let is_capped = part.survey.records.before_cap(local.sequence).is_some();
             let room = self
@@ -277,6 +313,15 @@ impl PlannedSequence<'_> {
             let keys = local.keys.iter();
             differences
                 .extend(keys.map(|key| Finding::new(format!("{key} counts locally{cap}"), &hint)));
+        }
+        if self.decision.is_native() {
+            let leasing = part
+                .converted
+                .iter()
+                .filter(|key| matches!(key.source, Source::Highwater { .. }));
+            differences.extend(
+                leasing.map(|key| Finding::new(format!("{key} is not native yet"), CONVERT_HINT)),
+            );
         }
         for key in part.lost_keys() {
             differences.push(Finding::new(

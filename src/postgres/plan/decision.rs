@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::Wanted;
 use super::group::{Group, Part, Scope};
+use super::ranges::{RangeReading, Ranges};
 use crate::import::existing::value;
 use crate::postgres::buffer::Mode;
 use crate::postgres::error::{Error, Finding};
@@ -41,6 +42,7 @@ pub(crate) enum Change {
 #[derive(Debug, Default)]
 pub(super) struct Reading {
     counters: Vec<Counter>,
+    ranges: Vec<RangeReading>,
     /// The highest id that a stand-in has stored, or `None` if no key uses one.
     stand_in_id: Option<u64>,
     /// The highest id that a shard has from the cluster, stored or not.
@@ -70,13 +72,23 @@ pub(in crate::postgres) struct Decision {
     pub(in crate::postgres) mode: Option<Mode>,
     /// Whether `mode` also replaces the setting of an existing buffer.
     replaces_mode: bool,
+    /// Empty unless the mode is native.
+    pub(in crate::postgres) ranges: Ranges,
     pub(super) warnings: Vec<Finding>,
 }
 
 impl Decision {
+    pub(in crate::postgres) fn is_native(&self) -> bool {
+        self.mode == Some(Mode::Native)
+    }
+
     /// Returns the setting that a shard's buffer should have.
     pub(in crate::postgres) fn mode_of(&self, part: &Part<'_>) -> Option<Mode> {
         let current = part.buffer.map(|buffer| buffer.mode);
+        // Code may still call `next_id`, so a key that becomes native leaves its buffer as it is.
+        if self.is_native() {
+            return current;
+        }
         let replacement = self.mode.filter(|_| self.replaces_mode);
         replacement.or(current).or(self.mode)
     }
@@ -102,25 +114,38 @@ impl Part<'_> {
         } else {
             &[]
         };
-        let stored_id = positions::stored_id(shard, keys).await?;
+        let mut stored_id = positions::stored_id(shard, keys).await?;
         for local in &self.locals {
+            if let Some(range) = local.range {
+                reading
+                    .ranges
+                    .push(RangeReading::new(self, local, range).await?);
+                continue;
+            }
             let mut counter = positions::counter(shard, local.sequence, &local.keys).await?;
             if let Some(original) = self.survey.records.before_cap(local.sequence) {
                 counter.max_value = original.max_value.unsigned_abs();
             }
             reading.counters.push(counter);
         }
+        let mut held_id = 0;
         // The cluster has not granted a stand-in's ids, so they do not show that it has lost any.
         if shard.setup.has_stand_in {
             reading.stand_in_id = self.uses_stand_in().then_some(stored_id);
-            return Ok(reading);
-        }
-
-        let mut held_id = 0;
-        if self.buffer.is_some() {
+            stored_id = 0;
+        } else if self.buffer.is_some() {
             held_id = positions::held_id(shard, &group.name, group.column_max()).await?;
         }
+        let locals = self.record.iter().flat_map(|record| &record.locals);
+        held_id = locals
+            .filter_map(|it| Some(it.range.as_ref()?.mark))
+            .fold(held_id, u64::max);
         reading.has_unknown_leases = stored_id > 0 && held_id == 0;
+        stored_id = reading
+            .ranges
+            .iter()
+            .map(|it| it.highest_id)
+            .fold(stored_id, u64::max);
         let leased = Leased {
             id: stored_id.max(held_id),
             is_stored: stored_id >= held_id,
@@ -136,6 +161,7 @@ impl Group<'_> {
         let mut all = Reading::default();
         for reading in each(&self.parts, async |part| part.read(self).await).await? {
             all.counters.extend(reading.counters);
+            all.ranges.extend(reading.ranges);
             all.stand_in_id = all.stand_in_id.max(reading.stand_in_id);
             all.leased = all.leased.max(reading.leased);
             all.has_unknown_leases |= reading.has_unknown_leases;
@@ -172,11 +198,14 @@ impl Group<'_> {
         let known = found
             .map(settings_of)
             .or_else(|| self.lost_settings(leased_id));
-        let usage = Usage {
+        let mut usage = Usage {
             counters: reading.counters,
             stand_in_id: reading.stand_in_id,
             column_max: self.column_max(),
         };
+        if known.is_none() {
+            usage.column_max = self.guessed_max(usage.highest_id());
+        }
         let old_high = found.and_then(|found| found.high).map(value);
         let mut high = old_high;
         if let Some(leased_id) = leased_id.filter(|_| lost_grants.is_some()) {
@@ -197,7 +226,7 @@ impl Group<'_> {
             (None, None) => Change::Create,
             (None, Some(_)) => Change::Recreate,
             _ if at_least >= settings.start.max(1) && Some(at_least) > old_high => Change::Advance,
-            _ if self.parts.iter().any(|it| !it.locals.is_empty()) => Change::Join,
+            _ if !usage.counters.is_empty() => Change::Join,
             _ => Change::None,
         };
         tracing::debug!(
@@ -205,13 +234,16 @@ impl Group<'_> {
             "decided the mark and the caps of a sequence"
         );
 
-        let mut warnings = Vec::from_iter(self.test_ownership(&usage, found, change, wanted)?);
-        warnings.extend(self.unmet_margin(&limits, wanted.margin));
         let is_time_based = settings.time.is_some();
-        let mode = match self.mode(known.is_some(), wanted) {
-            Some(Mode::ReserveMs(_)) if is_time_based => Some(Mode::TIME_BASED),
-            mode => mode,
-        };
+        let mode = self.mode_for(is_time_based, known.is_some(), wanted)?;
+        let mut ranges = Ranges::default();
+        if mode == Some(Mode::Native) {
+            ranges = Ranges::new(self, &reading.ranges, &limits, wanted.range_size)?;
+        }
+        // A range advances the sequence too.
+        let advances = change == Change::Advance || ranges.count > 0;
+        let mut warnings = Vec::from_iter(self.test_ownership(&usage, found, advances, wanted)?);
+        warnings.extend(self.unmet_margin(&limits, wanted.margin));
         Ok(Decision {
             import: self.import(settings, change, at_least),
             limits,
@@ -220,6 +252,7 @@ impl Group<'_> {
             lost_grants,
             mode,
             replaces_mode: wanted.mode.is_some() && self.scope == Scope::Selected || is_time_based,
+            ranges,
             warnings,
         })
     }
@@ -251,10 +284,7 @@ impl Group<'_> {
 
     /// Returns the settings of a sequence that the cluster lacks, if the shards have used it.
     fn lost_settings(&self, leased_id: Option<u64>) -> Option<SharedSettings> {
-        let parts = self
-            .parts
-            .iter()
-            .filter(|it| !it.shard().setup.has_stand_in);
+        let parts = self.parts.iter();
         if let Some(recorded) = parts.clone().find_map(|part| part.record?.settings) {
             // The keys may have been widened since.
             let is_outgrown = leased_id > Some(recorded.max_value);
@@ -295,7 +325,7 @@ impl Group<'_> {
         &self,
         usage: &Usage,
         found: Option<&SequenceStatusBody>,
-        change: Change,
+        advances: bool,
         wanted: &Wanted,
     ) -> Result<Option<Finding>, Finding> {
         let name = &self.name;
@@ -306,7 +336,7 @@ impl Group<'_> {
             return Ok(None);
         }
         let max_value = value(found.max_value);
-        let effect = if change == Change::Advance {
+        let effect = if advances {
             "advance it permanently".to_owned()
         } else if max_value < usage.max_value() {
             format!("inherit its lower maximum of {max_value}")
@@ -347,8 +377,35 @@ impl Group<'_> {
         })
     }
 
+    fn mode_for(
+        &self,
+        is_time_based: bool,
+        has_settings: bool,
+        wanted: &Wanted,
+    ) -> Result<Option<Mode>, Finding> {
+        match self.mode(has_settings, wanted) {
+            Some(Mode::ReserveMs(_)) if is_time_based => Ok(Some(Mode::TIME_BASED)),
+            Some(Mode::Native) if is_time_based => Err(Finding::new(
+                format!(
+                    "{} is time-based, so a range would hold the ids of future times",
+                    self.name
+                ),
+                "add --skip for its tables",
+            )),
+            mode => Ok(mode),
+        }
+    }
+
     fn mode(&self, has_settings: bool, wanted: &Wanted) -> Option<Mode> {
         let requested = wanted.mode.filter(|_| self.scope == Scope::Selected);
+        // The records have the setting of an interrupted run.
+        let is_native = self
+            .parts
+            .iter()
+            .any(|part| part.record.is_some_and(|it| it.mode == Some(Mode::Native)));
+        if self.keys().any(|key| key.is_called_by_name) || is_native && requested.is_none() {
+            return Some(Mode::Native);
+        }
         // A new shard follows the others.
         let current = self.parts.iter().find_map(|part| part.buffer);
         if let Some(mode) = requested.or(current.map(|buffer| buffer.mode)) {
@@ -357,6 +414,12 @@ impl Group<'_> {
         // An application may rely on the order of a default that already works without a buffer.
         if has_settings && self.parts.iter().any(Part::is_leasing) {
             return None;
+        }
+        // A new table follows the others, so that it gives a shard without a link no reason for one.
+        let mut surveys = self.parts.iter().map(|part| part.survey);
+        let is_unlinked = surveys.clone().all(|it| it.linked_keys().next().is_none());
+        if is_unlinked && surveys.any(|it| !it.ranges.is_empty()) {
+            return Some(Mode::Native);
         }
         Some(Mode::DEFAULT)
     }

@@ -10,15 +10,17 @@ use super::Wanted;
 use crate::import::existing;
 use crate::postgres::buffer::Buffer;
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::keys::{Key, LocalSequence, Source};
+use crate::postgres::keys::{Key, KeyPath, LocalSequence, Source};
 use crate::postgres::names::Names;
-use crate::postgres::record::SequenceRecord;
+use crate::postgres::record::{NativeRange, SequenceRecord};
 use crate::postgres::rules;
 use crate::postgres::shard::Shard;
 use crate::postgres::survey::Survey;
 
 /// The highest id that PostgreSQL can store in an integer column.
 const BIGINT_MAX: u64 = i64::MAX.unsigned_abs();
+
+const INTEGER_MAX: u64 = i32::MAX.unsigned_abs() as u64;
 
 /// The keys that share one sequence, on all shards.
 #[derive(Debug)]
@@ -31,7 +33,7 @@ pub(in crate::postgres) struct Group<'a> {
 /// The reason why a command compares a sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::postgres) enum Scope {
-    /// It has only a buffer. Either code calls it, or its table is gone.
+    /// No key leases from it. Code may call it, or its keys are native and not selected, or gone.
     Keyless,
     /// Its keys are not selected, but a new token would also let them lease.
     Unselected,
@@ -54,6 +56,16 @@ pub(in crate::postgres) struct Part<'a> {
 pub(in crate::postgres) struct Local<'a> {
     pub(in crate::postgres) sequence: &'a LocalSequence,
     pub(in crate::postgres) keys: Vec<&'a Key>,
+    /// Its recorded range, if it is native.
+    pub(in crate::postgres) range: Option<&'a NativeRange>,
+}
+
+impl Local<'_> {
+    /// Returns the keys whose defaults call the sequence.
+    pub(in crate::postgres) fn keys_with_default(&self) -> impl Iterator<Item = KeyPath> {
+        let keys = self.keys.iter().filter(|key| !key.is_called_by_name);
+        keys.map(|key| key.owned_path())
+    }
 }
 
 impl<'a> Part<'a> {
@@ -126,6 +138,37 @@ impl<'a> Group<'a> {
         let maximums = self.keys().map(|key| key.max_value);
         maximums.fold(BIGINT_MAX, u64::min)
     }
+
+    /// Returns the maximum for a new sequence. A free sequence may feed any key without a default, so it
+    /// is narrow if one of those is, unless its values are already too high for that.
+    pub(super) fn guessed_max(&self, highest_id: u64) -> u64 {
+        let free = self
+            .parts
+            .iter()
+            .filter(|part| part.keys().any(Key::is_free_sequence));
+        let mut others = free.flat_map(|part| &part.survey.keys);
+        let may_be_narrow =
+            others.any(|key| key.source == Source::Application && key.max_value <= INTEGER_MAX);
+        if may_be_narrow && highest_id < INTEGER_MAX {
+            return self.column_max().min(INTEGER_MAX);
+        }
+        self.column_max()
+    }
+
+    /// Returns the largest increment of the sequences that the shards have or had.
+    pub(super) fn largest_increment(&self) -> u64 {
+        let present = self
+            .parts
+            .iter()
+            .flat_map(|part| &part.locals)
+            .map(|it| it.sequence);
+        let records = self.parts.iter().filter_map(|part| part.record);
+        let former = records
+            .flat_map(|record| &record.locals)
+            .map(|it| &it.original);
+        let increments = present.chain(former).map(|it| it.increment.unsigned_abs());
+        increments.max().unwrap_or(1)
+    }
 }
 
 /// Groups the keys and buffers by their shared sequence. Adds an obstacle for each key that has none.
@@ -161,7 +204,13 @@ pub(super) async fn group_keys<'a>(
             let group = groups.entry(name).or_insert_with_key(Group::new);
             group.add(survey, scope, |part| part.converted.push(key));
         }
-        for name in survey.buffers.keys().filter_map(|name| name.parse().ok()) {
+        for (key, (name, _)) in survey.native_keys() {
+            if let Ok(name) = name.parse() {
+                names.record(key, &name);
+            }
+        }
+        let known = survey.buffers.keys().chain(survey.records.sequences.keys());
+        for name in known.filter_map(|name| name.parse().ok()) {
             let group = groups.entry(name).or_insert_with_key(Group::new);
             group.add(survey, Scope::Keyless, |_| {});
         }
@@ -196,7 +245,15 @@ fn select_locals<'a>(surveys: &'a [Survey], wanted: &Wanted) -> Vec<(&'a Survey,
     for survey in surveys {
         for (sequence, keys) in survey.counters() {
             if keys.iter().any(|key| wanted.selection.includes(key)) {
-                selected.push((survey, Local { sequence, keys }));
+                let range = survey.ranges.get(&sequence.oid).map(|(_, range)| range);
+                selected.push((
+                    survey,
+                    Local {
+                        sequence,
+                        keys,
+                        range,
+                    },
+                ));
             }
         }
     }

@@ -4,6 +4,8 @@ mod comparison;
 mod decision;
 mod group;
 mod preview;
+mod ranges;
+mod restoration;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -18,6 +20,8 @@ pub(crate) use self::decision::Change;
 pub(super) use self::decision::Decision;
 pub(super) use self::group::{Local, Part, Scope};
 pub(crate) use self::preview::{Action, Planned, Preview};
+pub(super) use self::ranges::bounds;
+pub(super) use self::restoration::Restoration;
 use super::buffer::Mode;
 use super::error::{Error, Finding};
 use super::link::{self, Listener};
@@ -39,6 +43,8 @@ pub(crate) struct Wanted {
     /// `None` keeps the setting of a converted key.
     pub(crate) mode: Option<Mode>,
     pub(crate) margin: Option<NonZeroU64>,
+    /// The number of ids in a native range. `None` keeps the previous choice.
+    pub(crate) range_size: Option<NonZeroU64>,
     /// The addresses of recorded shards that are gone.
     pub(crate) forgotten: Vec<String>,
 }
@@ -78,8 +84,9 @@ pub(crate) enum LastStep {
 pub(crate) struct Plan<'a> {
     pub(super) surveys: &'a [Survey],
     pub(super) comparison: Comparison<'a>,
-    /// The options of the foreign server for a shard without one.
-    pub(super) new_server: link::ServerOptions,
+    /// The options of the foreign server for a shard without one. `None` if all keys are native, so
+    /// that no shard needs a link.
+    pub(super) new_server: Option<link::ServerOptions>,
     pub(crate) preview: Preview,
 }
 
@@ -111,7 +118,21 @@ impl<'a> Plan<'a> {
             obstacles.extend(found.problems);
             preview.warnings.extend(found.warnings);
         }
-        let new_server = options.listener.for_new_server(surveys);
+        let sequences = &comparison.sequences;
+        let is_native = sequences.iter().all(|it| it.decision.is_native())
+            && (!sequences.is_empty() || options.wanted.mode == Some(Mode::Native));
+        let needs_margin = |it: &PlannedSequence<'_>| {
+            it.decision.lost_grants.is_some() || it.action() == Action::Convert
+        };
+        if options.wanted.margin.is_some() && !sequences.iter().any(needs_margin) {
+            preview.warnings.push(Finding::new(
+                "--margin has no effect, because no key counts locally and no mark is too low",
+                "to skip ids, run `highwater sequence advance`",
+            ));
+        }
+        let new_server = (!is_native)
+            .then(|| options.listener.for_new_server(surveys))
+            .transpose();
         obstacles.extend(new_server.clone().err());
         Error::unless_empty(obstacles)?;
         preview.warnings = Finding::merge(preview.warnings);
@@ -133,17 +154,40 @@ async fn inspect(
     let mut found = constraints::Rejections::default();
     let mut switched = Vec::new();
     for PlannedSequence { group, decision } in sequences {
-        // A constraint on the remainder accepts only one of two consecutive ids.
-        let first_id = decision.limits.first_id;
-        let second_id = (first_id + decision.settings.increment).min(decision.limits.max_value);
-        for local in group.part(&survey.shard).iter().flat_map(|it| &it.locals) {
-            for key in local.keys.iter().filter(|key| !key.is_inherited) {
-                let rejections =
-                    constraints::test(&survey.shard, key, [first_id, second_id]).await?;
-                found.problems.extend(rejections.problems);
-                found.warnings.extend(rejections.warnings);
+        let Some(part) = group.part(&survey.shard) else {
+            continue;
+        };
+        let mut keys: Vec<_> = part.locals.iter().flat_map(|it| it.keys.clone()).collect();
+        if !decision.is_native() {
+            switched.extend(&part.locals);
+        } else if decision.ranges.count > 0 {
+            keys.extend(&part.converted);
+        } else {
+            continue;
+        }
+        // A constraint on the remainder accepts only one of two consecutive ids. Any shard may get the
+        // last native range.
+        let limits = &decision.limits;
+        let distance =
+            (decision.ranges.size * decision.ranges.count).max(decision.settings.increment);
+        let ids = [
+            limits.first_id,
+            (limits.first_id + distance).min(limits.max_value),
+        ];
+        for key in keys
+            .iter()
+            .filter(|key| !key.is_inherited && !key.is_free_sequence())
+        {
+            let mut rejections = constraints::test(&survey.shard, key, ids).await?;
+            for problem in rejections
+                .problems
+                .iter_mut()
+                .filter(|_| decision.is_native())
+            {
+                problem.hint = format!("choose a smaller --range, or else: {}", problem.hint);
             }
-            switched.push(local);
+            found.problems.extend(rejections.problems);
+            found.warnings.extend(rejections.warnings);
         }
     }
     let uses = sequence_uses(survey, &switched).await?;
@@ -194,7 +238,9 @@ async fn sequence_uses(survey: &Survey, switched: &[&Local<'_>]) -> Result<Vec<F
     let finding = |Use { sequence, object }| {
         let mark = own.get(&sequence)?.mark_hint();
         let what = format!("{object} uses the sequence {sequence}, which the switch drops");
-        let hint = format!("see docs/reference/shards.md#code-that-names-a-sequence; {mark}");
+        let hint = format!(
+            "add --native, or see docs/reference/shards.md#code-that-names-a-sequence; {mark}"
+        );
         Some(Finding::new(what, hint).on(&survey.shard))
     };
     let uses = survey.shard.read(&query).await?;

@@ -37,6 +37,8 @@ pub(crate) struct Planned {
     /// The share of the ids up to `max_value` that is below the first id, from 0 to 1.
     pub(crate) used_ratio: f64,
     pub(crate) mode: Option<Mode>,
+    /// The number of ids in each new range of a native key.
+    pub(crate) range_size: Option<Number>,
 }
 
 /// The change to a sequence's keys.
@@ -45,7 +47,7 @@ pub(crate) struct Planned {
 pub(crate) enum Action {
     /// A key counts locally, or lacks its default or its sequence.
     Convert,
-    /// Only buffers or the mark change.
+    /// Only buffers, ranges or the mark change.
     Configure,
     None,
 }
@@ -92,10 +94,14 @@ impl Preview {
 impl PlannedSequence<'_> {
     pub(in crate::postgres) fn action(&self) -> Action {
         let Self { group, decision } = self;
-        let needs_default = group.parts.iter().any(|it| {
-            !it.locals.is_empty()
-                || it.lost_keys().next().is_some()
-                || it.shard().setup.has_stand_in
+        let needs_default = group.parts.iter().any(|part| {
+            if decision.is_native() {
+                return !part.converted.is_empty()
+                    || part.locals.iter().any(|it| it.range.is_none());
+            }
+            !part.locals.is_empty()
+                || part.lost_keys().next().is_some()
+                || part.shard().setup.has_stand_in
         });
         if needs_default || matches!(decision.change, Change::Create | Change::Recreate) {
             return Action::Convert;
@@ -104,7 +110,7 @@ impl PlannedSequence<'_> {
             .parts
             .iter()
             .any(|it| decision.change_of(it).is_some());
-        if changes_buffer || decision.change == Change::Advance {
+        if changes_buffer || decision.ranges.count > 0 || decision.change == Change::Advance {
             return Action::Configure;
         }
         Action::None
@@ -123,6 +129,7 @@ impl PlannedSequence<'_> {
             max_value: limits.max_value.into(),
             used_ratio: limits.first_id.saturating_sub(1) as f64 / limits.max_value as f64,
             mode: decision.mode,
+            range_size: (decision.ranges.count > 0).then(|| decision.ranges.size.into()),
         }
     }
 
@@ -158,7 +165,7 @@ fn recovery_warnings(sequences: &[PlannedSequence<'_>]) -> Vec<Finding> {
     if sequences.iter().all(|it| it.decision.lost_grants.is_none()) {
         return Vec::new();
     }
-    vec![
+    let mut warnings = vec![
         Finding::new(
             "the shards have ids that this cluster has not granted, and the command cannot know \
              whether another cluster still grants them",
@@ -167,29 +174,38 @@ fn recovery_warnings(sequences: &[PlannedSequence<'_>]) -> Vec<Finding> {
         Finding::new(
             "the recovered marks cover only the listed shards, and not the ids that workers have \
              leased from the same sequences",
-            "if workers use them, add a --margin that covers those ids; see \
-             docs/reference/shards.md#recovery",
+            "if workers use them, add a --margin that covers those ids, or afterwards run `highwater \
+             sequence advance` before they reconnect; see docs/reference/shards.md#recovery",
         ),
-    ]
+    ];
+    let mut parts = sequences.iter().flat_map(|it| &it.group.parts);
+    if parts.all(|part| part.survey.records.shard.is_none()) {
+        warnings.push(Finding::new(
+            "an earlier release has converted these shards, so the command cannot know whether all are listed",
+            "list every shard, because a missing one may hold the highest ids",
+        ));
+    }
+    warnings
 }
 
 fn shard_warnings(survey: &Survey, sequences: &[PlannedSequence<'_>]) -> Vec<Finding> {
     let shard = &survey.shard;
     let mut warnings = Vec::new();
-    let parts = sequences.iter().filter_map(|it| it.group.part(shard));
-    if parts.clone().next().is_none() {
+    if sequences.iter().all(|it| it.group.part(shard).is_none()) {
         warnings.push(Finding::new(
             "this database has no selected key",
             "check that it is a shard",
         ));
     }
-    if shard.setup.has_stand_in {
+    let buffered = sequences.iter().filter(|it| !it.decision.is_native());
+    let buffered = buffered.filter_map(|it| it.group.part(shard));
+    if shard.setup.has_stand_in && buffered.clone().next().is_some() {
         let what = "this database has the stand-in, and will lease from the cluster";
         let hint = "do not convert a test or staging copy; otherwise stop its writers until the \
             command ends, and import each sequence that it uses and that this plan does not list";
         warnings.push(Finding::new(what, hint));
     }
-    let added: i64 = parts
+    let added: i64 = buffered
         .filter(|it| it.buffer.is_none())
         .map(|_| REGISTERS)
         .sum();

@@ -54,7 +54,16 @@ postgres_tests! {
     convert_handles_common_schemas: "test_convert.Schemas",
     convert_refuses_before_the_first_switch: "test_convert.Refusals",
     convert_handles_roles_tokens_and_publications: "test_convert.Setups",
-    convert_finishes_after_a_kill_at_each_step: "test_interruptions",
+    convert_finishes_after_a_kill_at_each_step: "test_interruptions.Interruptions",
+    native_sequences_get_ranges: "test_native.Ranges",
+    native_ranges_are_checked_and_renewed: "test_native.Defects",
+    shards_return_to_their_own_sequences: "test_native.WayBack",
+    shards_recover_a_new_cluster_under_load: "test_recovery.UnderLoad",
+    shards_recover_a_restored_cluster: "test_recovery.RestoredCluster",
+    #[ignore = "extends the recovery under load: run scripts/test-release"]
+    shards_recover_each_kind_of_sequence: "test_recovery.NewCluster",
+    #[ignore = "extends the recovery under load: run scripts/test-release"]
+    recovery_refuses_what_it_cannot_know: "test_recovery.Refusals",
     check_finds_each_problem: "test_convert.Check",
     guard_and_stand_in_work_as_documented: "test_guard",
     recipes_of_the_shard_pages_work: "test_shard_guide.Recipes",
@@ -67,6 +76,8 @@ postgres_tests! {
     buffers_repeat_no_id_through_copies_under_load: "test_copies.UnderLoad",
     #[ignore = "tests load: run scripts/test-release"]
     no_order_of_foreign_registers_repeats_an_id: "test_foreign_registers.EveryOrder",
+    #[ignore = "extends the interruptions of a first conversion: run scripts/test-release"]
+    convert_moves_between_settings_after_a_kill_at_each_step: "test_interruptions.Moves",
     #[ignore = "tests a large schema: run scripts/test-release"]
     procedure_fills_many_reserves: "test_reserves.ManyReserves",
     #[ignore = "tests availability: run scripts/test-release"]

@@ -17,16 +17,19 @@ SOCKET = ".s.PGSQL.5432"
 SKEW = 5_000_000
 # Each of 2 shards commits its link, its buffer, its cap, its first range and its switch.
 COMMITS = 10
+NATIVE = ("--native",)
+RESERVE = ("--reserve", "15m")
+MAX_AGE = ("--max-age", "1s")
 
 
-class Interruptions(Conversion):
-    def convert_until(self, shards, commits):
+class Interruptible(Conversion):
+    def convert_until(self, shards, commits, *options):
         """Runs the command through a proxy that kills it before one more commit. Returns whether it has finished."""
         directory = self.directory()
         addresses = [str(shard).replace(self.server.host, str(directory)) for shard in shards]
         with ExitStack() as stack:
             listener = stack.enter_context(socket.create_server(str(directory / SOCKET), family=socket.AF_UNIX))
-            command = self.cluster.postgres_command("convert", *addresses, "--yes", "--json")
+            command = self.cluster.postgres_command("convert", *addresses, *options, "--yes", "--json")
             process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
             stack.callback(process.kill)
             peers = {}
@@ -73,6 +76,8 @@ class Interruptions(Conversion):
         for future in futures:
             future.result()
 
+
+class Interruptions(Interruptible):
     def assert_no_local_sequence_can_reach_a_shared_id(self, shards):
         maximums = [shard.value("SELECT max(max_value) FROM pg_sequences WHERE schemaname = 'public'") for shard in shards]
         shared = [shard.insert() for shard, maximum in zip(shards, maximums) if maximum is None]
@@ -120,3 +125,48 @@ class Interruptions(Conversion):
             self.assertEqual(shard.value("SELECT count(*) FROM highwater.reserves() WHERE ids_left > 0"), len(tables))
             self.check(shard)
         self.assertGreater(commits, len(tables))
+
+
+class Moves(Interruptible):
+    """Each test moves keys from one setting to another. `()` is a key that still counts locally."""
+
+    def assert_survives_each_kill(self, source, target):
+        for commits in itertools.count():
+            self.setUp()
+            shards = [self.shard(), self.shard(key=f"bigint GENERATED ALWAYS AS IDENTITY (START {SKEW})")]
+            if source:
+                self.convert(*shards, *source)
+            with self.writers(shards) as (ids, wait_for_rows):
+                has_finished = self.convert_until(shards, commits, *target)
+                wait_for_rows()
+                self.convert(*shards, *target)
+                wait_for_rows()
+            self.assert_shared(*ids[0], *ids[1], above=0)
+            self.assertGreater(ids[0][-1], SKEW)
+            self.check(*shards)
+            has_sequence = [shard.value("SELECT to_regclass('photos_id_seq') IS NOT NULL") for shard in shards]
+            self.assertEqual(has_sequence, [target == NATIVE] * 2)
+            if has_finished:
+                break
+        self.assertGreater(commits, 4)
+
+    def test_local_to_native(self):
+        self.assert_survives_each_kill((), NATIVE)
+
+    def test_reserve_to_native(self):
+        self.assert_survives_each_kill(RESERVE, NATIVE)
+
+    def test_maximum_age_to_native(self):
+        self.assert_survives_each_kill(MAX_AGE, NATIVE)
+
+    def test_native_to_reserve(self):
+        self.assert_survives_each_kill(NATIVE, RESERVE)
+
+    def test_native_to_maximum_age(self):
+        self.assert_survives_each_kill(NATIVE, MAX_AGE)
+
+    def test_reserve_to_maximum_age(self):
+        self.assert_survives_each_kill(RESERVE, MAX_AGE)
+
+    def test_maximum_age_to_reserve(self):
+        self.assert_survives_each_kill(MAX_AGE, RESERVE)

@@ -23,6 +23,7 @@ Examples:
   highwater postgres convert shard1 shard2 --listener ids1,ids2,ids3
   highwater postgres convert postgresql://admin@db{1,2,3}/shop --yes
   highwater postgres convert shard1 shard2 --table events --max-age 1s
+  highwater postgres convert shard1 shard2 --native
 
 List all shards, because one that is left out keeps counting locally. Writers
 keep running. Run the command again to finish an interrupted conversion, to add
@@ -77,6 +78,12 @@ pub(super) struct Args {
     /// Instead of a reserve, use each id within this time, which orders ids across shards
     #[arg(long, value_name = "TIME", conflicts_with = "reserve", value_parser = milliseconds(100, HOUR_MS))]
     max_age: Option<u64>,
+    /// Instead of a buffer, give each shard's own sequence a large range, which works with any framework
+    #[arg(long, conflicts_with_all = ["reserve", "max_age", "no_switch"])]
+    native: bool,
+    /// Ids in each native range [default: 10^12, or 1/128 of the remaining ones if that is less]
+    #[arg(long, value_name = "N", conflicts_with_all = ["reserve", "max_age"])]
+    range: Option<NonZeroU64>,
     /// Ids to leave to the local sequences until their switch [default: up to 1000000]
     #[arg(long, value_name = "N")]
     margin: Option<NonZeroU64>,
@@ -104,7 +111,10 @@ impl Args {
                 sequence: self.sequence.clone(),
                 prefix: self.prefix.clone(),
                 joins: self.join,
-                mode: (self.reserve.map(Mode::ReserveMs)).or(self.max_age.map(Mode::MaxAgeMs)),
+                mode: (self.reserve.map(Mode::ReserveMs))
+                    .or(self.max_age.map(Mode::MaxAgeMs))
+                    .or(self.native.then_some(Mode::Native)),
+                range_size: self.range,
                 margin: self.margin,
                 forgotten: self.forget.clone(),
             },
@@ -141,7 +151,10 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
     } else {
         Some(Exclusion::acquire(&args.shards.addresses()?).await?)
     };
-    let surveys = Survey::read_all(args.shards.connect().await?).await?;
+    let mut surveys = Survey::read_all(args.shards.connect().await?).await?;
+    if args.native {
+        surveys.iter_mut().for_each(Survey::include_all_named);
+    }
     let mut plan = Plan::new(&surveys, &client, &options).await?;
 
     let preview = &plan.preview;
@@ -166,10 +179,15 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
     }
     let shards = counted(surveys.len(), "shard");
     if !args.yes {
-        let effect = format!(
-            "This changes {shards}, which must be all shards of these tables. Code that names \
-             their local sequences will fail."
-        );
+        let mut effect =
+            format!("This changes {shards}, which must be all shards of these tables.");
+        if preview
+            .sequences
+            .iter()
+            .any(|it| it.mode != Some(Mode::Native))
+        {
+            effect.push_str(" Code that names their local sequences will fail.");
+        }
         confirm(effect, output)?;
     }
 
@@ -270,6 +288,7 @@ fn cells(planned: &Planned) -> [String; 7] {
     let buffer = match planned.mode {
         Some(Mode::ReserveMs(time)) => format!("reserve {}", duration(time)),
         Some(Mode::MaxAgeMs(time)) => format!("max age {}", duration(time)),
+        Some(Mode::Native) => "native".to_owned(),
         None => "none".to_owned(),
     };
     let action = match planned.action {

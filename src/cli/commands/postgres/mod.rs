@@ -1,9 +1,10 @@
-//! `highwater postgres`: converts and checks PostgreSQL shards, and detaches their copies.
+//! `highwater postgres`: converts, checks and uninstalls PostgreSQL shards, and detaches their copies.
 
 mod check;
 mod convert;
 mod detach;
 mod discard;
+mod uninstall;
 
 use std::fmt::Display;
 
@@ -44,6 +45,8 @@ enum PostgresCommand {
     Detach(detach::Args),
     /// Drop the unused ids that shards hold, such as after an advance
     Discard(discard::Args),
+    /// Remove the routines, the guard, the link and the token from shards
+    Uninstall(uninstall::Args),
 }
 
 // The shards to connect to. They are parsed later, because clap's errors would echo a password.
@@ -93,6 +96,7 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             PostgresCommand::Convert(args) => Box::pin(convert::run(args, output)).await,
             PostgresCommand::Check(args) => Box::pin(check::run(args, output)).await,
             PostgresCommand::Detach(args) => Box::pin(detach::run(args, output)).await,
+            PostgresCommand::Uninstall(args) => Box::pin(uninstall::run(args, output)).await,
             PostgresCommand::Discard(args) => Box::pin(discard::run(args, output)).await,
         }
     })?
