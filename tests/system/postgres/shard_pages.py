@@ -6,6 +6,11 @@ from tools import ROOT
 
 GUIDE = (ROOT / "docs/guide/shards.md").read_text()
 REFERENCE = (ROOT / "docs/reference/shards.md").read_text()
+# Release 0.7.0 documented this return to local sequences, for the mark 2000000 and the first of 2 shards.
+RELEASED_RETURN = """
+    CREATE SEQUENCE photos_id_seq START 2000001 INCREMENT 2 OWNED BY photos.id;
+    GRANT USAGE ON SEQUENCE photos_id_seq TO app;
+    ALTER TABLE photos ALTER id SET DEFAULT nextval('photos_id_seq')"""
 
 
 def section(page, heading):

@@ -256,8 +256,8 @@ class NewCluster(Recovery):
         command = self.cluster.postgres_command("convert", *self.shards, "--yes")
         with self.server.connect(database="shard1") as first, self.server.connect(database="shard2") as second:
             tokens = [value(first, token), value(second, token)]
-            # The command waits for this transaction when it replaces the token of the second shard.
-            second.execute("BEGIN; ALTER USER MAPPING FOR PUBLIC SERVER highwater OPTIONS (SET password 'pending')")
+            # The command waits for this transaction just after it has replaced the token of the second shard.
+            second.execute("BEGIN; ALTER FUNCTION highwater.record_of_shard() COST 1")
             with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
                 try:
                     wait_until(lambda: value(first, token) != tokens[0])

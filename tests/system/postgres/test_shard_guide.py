@@ -12,7 +12,7 @@ from nodes import PATIENCE, Case, Node, cli
 from orm_support import class_scope
 from postgres import Postgres, programs
 from psycopg import errors
-from shard_pages import GUIDE, REFERENCE, block, commands, output_pattern, span
+from shard_pages import GUIDE, REFERENCE, RELEASED_RETURN, block, commands, output_pattern, span
 from shards import INSERT
 
 Printed = namedtuple("Printed", "output screen")
@@ -25,7 +25,7 @@ CHECK = "highwater postgres check shard1 shard2"
 # Runs the binary with a timeout that suits a busy machine.
 PATIENT_PROGRAM = f"""
 highwater() {{
-    [[ $2 == detach || $2 == discard ]] || set -- "$@" --timeout {PATIENCE:.0f}s
+    [[ $2 == detach || $2 == discard || $2 == uninstall ]] || set -- "$@" --timeout {PATIENCE:.0f}s
     "$PROGRAM" "$@"
 }}
 """
@@ -113,8 +113,8 @@ class Pages(Case):
         self.assertEqual(process.returncode, code, f"{command}\n{output}{screen.decode()}")
         return Printed(output, screen.decode())
 
-    def follow(self, page, heading, only=slice(None)):
-        for command, documented in commands(block(page, heading, "console"))[only]:
+    def follow(self, page, heading):
+        for command, documented in commands(block(page, heading, "console")):
             printed = self.shell(command)
             self.assertRegex(printed.output.strip(), output_pattern(documented), command)
             self.assertNotRegex(printed.screen, "(?i)error|warning")
@@ -144,7 +144,7 @@ class Recipes(Pages):
 
     def return_to_local_sequences(self, mark):
         for number, shard in enumerate(SHARDS, 1):
-            self.sql(block(REFERENCE, "Return to local").replace("2000001", str(mark + number)), [shard])
+            self.sql(RELEASED_RETURN.replace("2000001", str(mark + number)), [shard])
 
     def test_convert_waits_for_confirmation_and_its_reserve_covers_an_outage(self):
         self.assertIn("Continue? [y/N]", self.shell(FIRST_CONVERT, reply="", code=2).screen)
@@ -205,12 +205,12 @@ class Recipes(Pages):
     def test_code_that_names_the_sequence_moves_before_the_switch(self):
         function = "CREATE OR REPLACE FUNCTION new_id() RETURNS bigint LANGUAGE plpgsql AS $$ BEGIN RETURN {}; END $$"
         insert = "INSERT INTO photos VALUES (new_id()) RETURNING id"
-        self.sql(function.format(span(REFERENCE, "nextval(")))
+        self.sql(function.format("nextval('photos_id_seq')"))
         self.assertIn("#code-that-names-a-sequence", self.shell(FIRST_CONVERT, code=4).screen)
 
         self.shell(f"{FIRST_CONVERT} --no-switch --margin 3000000")
         self.assertEqual(self.sql(insert), [5001, 5001])
-        self.sql(function.format(span(REFERENCE, "highwater.next_id(")))
+        self.sql(function.format("highwater.next_id('photos_id_seq')"))
         ids = self.sql(insert)
         self.follow(GUIDE, "Keep it converted")
 
@@ -256,7 +256,7 @@ class Recipes(Pages):
     def test_shards_return_to_local_sequences_and_convert_again(self):
         self.convert()
         ids = self.sql(INSERT)
-        self.follow(REFERENCE, "Return to local", only=slice(1))
+        self.node.cli("sequence", "retire", "photos_id_seq")
         mark = json.loads(self.node.cli("sequence", "show", "photos_id_seq", "--json"))["high"]
         self.assertRaises(errors.DependentObjectsStillExist, self.return_to_local_sequences, 5000)
 
@@ -264,7 +264,7 @@ class Recipes(Pages):
         self.assertEqual(self.sql(INSERT, SHARDS * 2), [mark + 1, mark + 2, mark + 3, mark + 4])
         self.shell(CONVERT, code=4)
 
-        self.follow(REFERENCE, "Return to local", only=slice(1, None))
+        self.shell(f"{CONVERT} {span(REFERENCE, '--table photos --sequence')}")
         self.follow(GUIDE, "Keep it converted")
         self.assert_shared(self.sql(INSERT), above=max(*ids, mark + 4))
 
@@ -277,6 +277,25 @@ class Recipes(Pages):
         self.return_to_local_sequences(max(ids))
 
         self.assert_shared(ids + self.sql(INSERT))
+
+    def test_shards_are_uninstalled_and_keep_distinct_ids(self):
+        self.convert()
+        ids = self.sql(INSERT)
+
+        self.follow(REFERENCE, "Uninstall")
+
+        self.assertEqual(self.sql("SELECT to_regnamespace('highwater')"), [None, None])
+        self.assert_shared(ids + self.sql("SELECT nextval('photos_id_seq')"))
+
+    def test_shards_become_native_through_a_new_cluster_after_the_loss_of_theirs(self):
+        self.convert()
+        ids = self.sql(INSERT)
+        self.node.kill()
+        self.node = Node(self)
+
+        self.shell(f"unset HIGHWATER_CA_CERT; {commands(block(REFERENCE, 'Uninstall', 'console'))[0][0]}")
+
+        self.assert_shared(self.sql(INSERT), above=max(ids))
 
     def test_renumbering_changes_only_the_old_keys_and_their_references(self):
         self.sql("CREATE TABLE likes (photo_id integer REFERENCES photos); INSERT INTO likes VALUES (5000)")

@@ -259,6 +259,18 @@ class TypeOrm(NodeTool):
         self.assert_needs_declaration(old, span(GUIDE, "@PrimaryColumn"), "changes: []")
 
 
+# Release 0.7.0 documented this for activerecord-import.
+RELEASED_INITIALIZER = """
+ActiveSupport.on_load(:active_record) do
+  require "active_record/connection_adapters/postgresql_adapter"
+  ActiveRecord::ConnectionAdapters::PostgreSQLAdapter.prepend(Module.new do
+    def default_sequence_name(*) = super || "highwater"
+    def next_value_for_sequence(_name) = "DEFAULT"
+  end)
+end
+"""
+
+
 class Rails(Tool):
     def setUp(self):
         super().setUp()
@@ -270,7 +282,7 @@ class Rails(Tool):
     def test_import_works_with_the_initializer_before_and_after_the_conversion(self):
         save = "photos = [Photo.new, Photo.new]; Photo.import!(photos); puts photos.map(&:id), Photo.create!.id"
         initializer = self.app / "initializer.rb"
-        initializer.write_text(block(REFERENCE, "Rails", "ruby"))
+        initializer.write_text(RELEASED_INITIALIZER)
         self.assertEqual(self.ruby(save).split(), ["1", "2", "3"])
 
         self.convert()

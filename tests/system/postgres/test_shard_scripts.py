@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from nodes import Case, Node, cli, wait_until
 from postgres import Postgres, programs
 from psycopg import errors
-from shard_pages import REFERENCE, block, commands, output_pattern
+from shard_pages import REFERENCE, RELEASED_RETURN, block, commands, output_pattern
 from shards import INSERT, SCRIPT, value
 from tools import ROOT, run
 
@@ -172,7 +172,7 @@ class Conversion(Scripts):
         mark = json.loads(self.node.cli("sequence", "show", "photos_id_seq", "--json"))["high"]
         for number, shard in enumerate(self.shards, 1):
             with shard.connect("app") as owner:
-                owner.execute(block(REFERENCE, "Return to local").replace("2000001", str(mark + number)))
+                owner.execute(RELEASED_RETURN.replace("2000001", str(mark + number)))
         self.node.kill()
 
     def assert_converts_under_load(self, *columns):
