@@ -121,12 +121,22 @@ BEGIN
 END $$;
 
 -- A role that monitors the server or reads all data may also test the link, although it may not lease.
+-- A domain cannot be replaced, so this block replaces the constraints of both.
 DO $$
+DECLARE
+    old record;
 BEGIN
     IF to_regtype('highwater.inspector') IS NULL THEN
-        CREATE DOMAIN highwater.inspector AS boolean CHECK (has_server_privilege('highwater', 'USAGE')
-            OR pg_has_role('pg_monitor', 'USAGE') OR pg_has_role('pg_read_all_data', 'USAGE'));
+        CREATE DOMAIN highwater.inspector AS boolean;
     END IF;
+    FOR old IN SELECT contypid::regtype AS domain, conname FROM pg_constraint
+        WHERE contypid IN ('highwater.inspector'::regtype, 'highwater.permit'::regtype)
+    LOOP
+        EXECUTE format('ALTER DOMAIN %s DROP CONSTRAINT %I', old.domain, old.conname);
+    END LOOP;
+    ALTER DOMAIN highwater.permit ADD CHECK (has_server_privilege('highwater', 'USAGE'));
+    ALTER DOMAIN highwater.inspector ADD CHECK (has_server_privilege('highwater', 'USAGE')
+        OR pg_has_role('pg_monitor', 'USAGE') OR pg_has_role('pg_read_all_data', 'USAGE'));
 END $$;
 
 -- Like probe_node, which the commands of release 0.7.0 call.
@@ -250,7 +260,8 @@ BEGIN
         CALL highwater.create_register(buffer.name, buffer.register);
         CALL highwater.reset_options(highwater.register(buffer.name, buffer.register), -9223372036854775807, buffer.increment);
     END LOOP;
-    EXECUTE format('CREATE OR REPLACE FUNCTION highwater.settings() RETURNS jsonb RETURN %L::jsonb', highwater.settings() || settings);
+    EXECUTE format('CREATE OR REPLACE FUNCTION highwater.settings() RETURNS jsonb RETURN %L::jsonb',
+        coalesce(highwater.settings(), '{}') || settings);
     -- This makes prepared statements look for the registers again.
     ALTER FUNCTION highwater.next_id(text) VOLATILE;
 END $$;
@@ -270,9 +281,9 @@ END $$;
 CREATE OR REPLACE FUNCTION highwater.set_floors(changes jsonb) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
-    floors CONSTANT jsonb := jsonb_strip_nulls(highwater.floors() || changes);
+    floors CONSTANT jsonb := jsonb_strip_nulls(coalesce(highwater.floors(), '{}') || changes);
 BEGIN
-    IF floors <> highwater.floors() THEN
+    IF floors IS DISTINCT FROM highwater.floors() THEN
         EXECUTE format('CREATE OR REPLACE FUNCTION highwater.floors() RETURNS jsonb RETURN %L::jsonb', floors);
     END IF;
 END $$;

@@ -42,7 +42,17 @@ CREATE OR REPLACE FUNCTION highwater.save_defaults() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER
 SET search_path FROM CURRENT SET standard_conforming_strings = on SET quote_all_identifiers = off SET jit = off AS $$
 BEGIN
-    IF highwater.is_guarded() THEN
+    -- This statement would drop the later triggers before they run, and PostgreSQL does not report its object yet.
+    IF TG_TAG = 'DROP SCHEMA' THEN
+        IF highwater.is_guarded() AND EXISTS (SELECT FROM highwater.defaults())
+            AND current_query() ~* $re$\mdrop\s+schema\s+(if\s+exists\s+)?([^;]*,\s*)?"?highwater"?\s*(,|cascade)$re$
+        THEN
+            RAISE dependent_objects_still_exist USING
+                MESSAGE = 'cannot drop the schema highwater, because converted keys need it: exclude the schema highwater in your tool',
+                HINT = 'See docs/reference/shards.md#uninstall in Highwater''s manual. '
+                    'If the change is intended, first run SET highwater.guard = off;';
+        END IF;
+    ELSIF highwater.is_guarded() THEN
         PERFORM set_config('highwater.saved_defaults', (SELECT json_agg(d)::text FROM highwater.defaults() d), true);
     END IF;
 END $$;
@@ -117,9 +127,11 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     trigger_name name;
 BEGIN
-    IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_save_defaults') THEN
+    -- The trigger of release 0.7.0 lacks a tag.
+    IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_save_defaults' AND 'DROP SCHEMA' = ANY (evttags)) THEN
+        DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
         CREATE EVENT TRIGGER highwater_save_defaults ON ddl_command_start
-        WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE') EXECUTE FUNCTION highwater.save_defaults();
+        WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE', 'DROP SCHEMA') EXECUTE FUNCTION highwater.save_defaults();
     END IF;
     IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_check_defaults') THEN
         CREATE EVENT TRIGGER highwater_check_defaults ON ddl_command_end

@@ -1288,13 +1288,15 @@ BEGIN
         (SELECT proowner::regrole FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc));
 END $$;
 
--- Lists the routines and sequences in the schema that have another owner.
+-- Lists the routines, sequences and domains in the schema that have another owner.
 CREATE OR REPLACE FUNCTION highwater.objects_of_other_roles() RETURNS TABLE (object text, owner oid)
 LANGUAGE sql SET search_path FROM CURRENT AS $$
     SELECT * FROM (
         SELECT 'ROUTINE ' || oid::regprocedure, proowner FROM pg_proc WHERE pronamespace = 'highwater'::regnamespace
         UNION ALL
         SELECT 'SEQUENCE ' || oid::regclass, relowner FROM pg_class WHERE relnamespace = 'highwater'::regnamespace AND relkind = 'S'
+        UNION ALL
+        SELECT 'DOMAIN ' || oid::regtype, typowner FROM pg_type WHERE typnamespace = 'highwater'::regnamespace AND typtype = 'd'
     ) AS objects (object, owner) WHERE owner <> (SELECT proowner FROM pg_proc WHERE oid = 'highwater.take_from_buffer'::regproc)
 $$;
 

@@ -1,5 +1,5 @@
--- Lists the routines in the schema highwater whose names are in the array $1, each with a digest of its
--- definition. Each row is one JSON object. The query needs the search_path pg_catalog, and no privilege.
+-- Lists the routines in the schema highwater whose names are in the array $1, and its domains, each with a
+-- digest of its definition. Each row is one JSON object. The query needs the search_path pg_catalog, and no privilege.
 
 SELECT jsonb_build_object(
     'signature', format('%s(%s)', proname, oidvectortypes(proargtypes)),
@@ -17,3 +17,10 @@ JOIN pg_namespace n ON n.oid = pronamespace AND nspname = 'highwater'
 JOIN pg_language l ON l.oid = prolang
 LEFT JOIN LATERAL (SELECT proowner FROM pg_proc WHERE (proname, pronamespace) = ('take_from_buffer', n.oid) LIMIT 1) AS o (installer) ON true
 WHERE proname = ANY ($1::text[])
+UNION ALL
+SELECT jsonb_build_object('signature', typname, 'is_accepted', false, 'digest', (
+    SELECT concat_ws(' ', count(*), to_hex(hashtextextended(
+        translate(string_agg(pg_get_constraintdef(c.oid), '' ORDER BY conname), '() ', '') COLLATE "C", 0)))
+    FROM pg_constraint c WHERE contypid = t.oid))
+FROM pg_type t JOIN pg_namespace n ON n.oid = typnamespace AND nspname = 'highwater'
+WHERE typname IN ('inspector', 'permit')

@@ -65,7 +65,7 @@ async fn settings(shard: &Shard) -> Result<BTreeMap<String, Mode>, Error> {
         return Ok(BTreeMap::new());
     }
     let found = shard.read("SELECT highwater.settings()").await?.pop();
-    Ok(found.unwrap_or_default())
+    Ok(Option::flatten(found).unwrap_or_default())
 }
 
 /// The setting that a buffer should have.

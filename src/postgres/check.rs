@@ -57,10 +57,12 @@ impl ShardReport {
 }
 
 pub(crate) async fn run(
-    surveys: &[Survey],
+    surveys: &mut [Survey],
     client: &Client,
     selection: Selection,
 ) -> Result<Report, Error> {
+    Survey::find_keys_in_cluster(surveys, client).await?;
+    let surveys = &*surveys;
     Error::unless_empty(selection.unmatched(surveys))?;
 
     let covers_all = selection.tables.is_empty();

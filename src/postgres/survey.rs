@@ -2,13 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use highwater_client::Client;
+use highwater_common::sequence::SequenceName;
+
 use super::buffer::{self, Buffer, Mode};
 use super::error::Error;
 use super::installation::Installation;
-use super::keys::{Key, LocalSequence, Source};
+use super::keys::{Key, KeyPath, LocalSequence, Source};
 use super::record::{LocalRecord, NativeRange, Records, SequenceRecord};
 use super::shard::{Shard, each};
 use super::{names, sql};
+use crate::import::existing;
+
+/// The shared sequence and the setting of each recorded key.
+type ExpectedKeys = BTreeMap<KeyPath, (String, Option<Mode>)>;
 
 /// A shard and its state.
 #[derive(Debug)]
@@ -26,7 +33,13 @@ pub(crate) struct Survey {
 
 impl Survey {
     pub(crate) async fn read_all(shards: Vec<Shard>) -> Result<Vec<Self>, Error> {
-        let mut surveys = each(shards, async |shard| Box::pin(Self::read(shard)).await).await?;
+        let records = each(&shards, Records::read).await?;
+        // A shard that has lost its records has the same keys as the others.
+        let expected = expected_keys(&records);
+        let read = async |(shard, records)| {
+            Box::pin(Self::read_with(shard, records, expected.clone())).await
+        };
+        let mut surveys = each(shards.into_iter().zip(records), read).await?;
         // A new shard follows the others.
         let native = surveys.iter().flat_map(Self::native_keys);
         let native: BTreeSet<_> = native.map(|(key, _)| key.owned_path()).collect();
@@ -34,6 +47,32 @@ impl Survey {
             survey.include_named(|key| native.contains(&key.owned_path()));
         }
         Ok(surveys)
+    }
+
+    /// Finds the lost defaults of shards whose whole schema `highwater` is gone. Only the foreign server
+    /// shows that they were converted, and only the names in the cluster show which keys.
+    pub(crate) async fn find_keys_in_cluster(
+        surveys: &mut [Self],
+        client: &Client,
+    ) -> Result<(), Error> {
+        let bare = surveys
+            .iter_mut()
+            .filter(|it| it.shard.setup.server.is_some() && !it.shard.setup.has_next_id);
+        for key in bare
+            .flat_map(|it| &mut it.keys)
+            .filter(|key| key.source == Source::Application)
+        {
+            let sequence = names::usual_name(key);
+            let name = sequence.parse::<SequenceName>().ok();
+            if existing::read(client, &name)
+                .await?
+                .values()
+                .any(|it| !it.retired)
+            {
+                key.source = Source::Lost { sequence };
+            }
+        }
+        Ok(())
     }
 
     /// Makes the sequences that code calls by name convertible, for the native setting.
@@ -52,8 +91,16 @@ impl Survey {
 
     pub(crate) async fn read(shard: Shard) -> Result<Self, Error> {
         let records = Records::read(&shard).await?;
-        let recorded = records.sequences.values().flat_map(|record| &record.keys);
-        let keys = shard.read(&sql::keys(recorded)).await?;
+        Self::read_with(shard, records, ExpectedKeys::new()).await
+    }
+
+    async fn read_with(
+        shard: Shard,
+        records: Records,
+        mut expected: ExpectedKeys,
+    ) -> Result<Self, Error> {
+        expected.extend(expected_keys([&records]));
+        let keys = shard.read(&sql::keys(expected.keys())).await?;
         let mut installation = Installation::read(&shard, records.shard.as_ref()).await?;
         let modes = buffer::read_modes(&shard, &records).await?;
         installation.read_registers(&shard, modes.keys()).await?;
@@ -68,7 +115,7 @@ impl Survey {
             is_original,
             ranges: BTreeMap::new(),
         };
-        survey.find_lost_defaults();
+        survey.find_lost_defaults(&expected);
         survey.match_free_sequences();
         survey.find_ranges();
         survey.is_original |= survey.has_own_range();
@@ -77,11 +124,7 @@ impl Survey {
 
     /// Marks the keys that were converted and now have no default. As for the guard, a key may have
     /// moved to another column of its table.
-    fn find_lost_defaults(&mut self) {
-        let mut expected = BTreeMap::new();
-        for (name, record) in &self.records.sequences {
-            expected.extend(record.keys.iter().map(|path| (path, name)));
-        }
+    fn find_lost_defaults(&mut self, expected: &ExpectedKeys) {
         let table_of = |key: &Key, name: &str| (key.relation.clone(), name.to_owned());
         let present: BTreeSet<_> =
             (self.converted().map(|(key, name)| table_of(key, name))).collect();
@@ -95,15 +138,11 @@ impl Survey {
             let is_orphan = self.buffers.contains_key(&usual_name)
                 && !self.records.sequences.contains_key(&usual_name)
                 && !used.contains(&usual_name);
-            let recorded = expected.get(&key.owned_path()).copied().cloned();
+            let recorded = expected.get(&key.owned_path());
             // The partitions of an identity have no default.
-            let is_native = |name: &String| {
-                self.records
-                    .sequences
-                    .get(name)
-                    .is_some_and(|it| it.mode == Some(Mode::Native))
-            };
-            let recorded = recorded.filter(|name| !(key.is_inherited && is_native(name)));
+            let recorded =
+                recorded.filter(|(_, mode)| !(key.is_inherited && *mode == Some(Mode::Native)));
+            let recorded = recorded.map(|(name, _)| name.clone());
             let sequence = recorded.or(is_orphan.then_some(usual_name));
             if let Some(sequence) = sequence.filter(|it| !present.contains(&table_of(key, it))) {
                 key.source = Source::Lost { sequence };
@@ -255,12 +294,21 @@ impl Survey {
     }
 }
 
+fn expected_keys<'a>(records: impl IntoIterator<Item = &'a Records>) -> ExpectedKeys {
+    let mut expected = ExpectedKeys::new();
+    for record in records.into_iter().flat_map(|it| it.sequences.values()) {
+        let keys = record.keys.iter().cloned();
+        expected.extend(keys.map(|path| (path, (record.name.clone(), record.mode))));
+    }
+    expected
+}
+
 async fn is_original(shard: &Shard) -> Result<bool, Error> {
     if !shard.setup.has_routines {
         return Ok(false);
     }
     match shard
-        .read::<bool>("SELECT to_json(highwater.is_shard())")
+        .read::<bool>("SELECT to_json(highwater.is_shard() IS NOT FALSE)")
         .await
     {
         Ok(result) => Ok(result == [true]),

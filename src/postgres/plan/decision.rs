@@ -412,7 +412,7 @@ impl Group<'_> {
             return Some(mode);
         }
         // An application may rely on the order of a default that already works without a buffer.
-        if has_settings && self.parts.iter().any(Part::is_leasing) {
+        if has_settings && self.parts.iter().any(Part::is_unbuffered) {
             return None;
         }
         // A new table follows the others, so that it gives a shard without a link no reason for one.

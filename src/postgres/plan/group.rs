@@ -93,6 +93,13 @@ impl<'a> Part<'a> {
         !self.converted.is_empty() && !self.shard().setup.has_stand_in
     }
 
+    /// Returns whether keys on this shard are known to lease without a buffer. One that has lost its
+    /// default and its record may have had a buffer.
+    pub(super) fn is_unbuffered(&self) -> bool {
+        let is_known = self.record.is_some() || self.lost_keys().count() < self.converted.len();
+        self.is_leasing() && self.buffer.is_none() && is_known
+    }
+
     /// Returns whether `convert` or the scripts have chosen the sequence for this shard.
     pub(super) fn knows_sequence(&self) -> bool {
         !self.converted.is_empty() || self.buffer.is_some() || self.record.is_some()

@@ -402,7 +402,7 @@ class Copies(Databases):
     def test_shard_that_has_lost_the_function_gets_no_stand_in(self):
         admin = self.connect(self.create("shard"), "postgres")
 
-        admin.execute(f"DROP SCHEMA highwater CASCADE; {STAND_IN}")
+        admin.execute(f"SET highwater.guard = off; DROP SCHEMA highwater CASCADE; {STAND_IN}")
 
         self.assertIsNone(value(admin, "SELECT to_regnamespace('highwater')"))
 

@@ -31,8 +31,8 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let client = args.connect.unpinned_client()?;
-    let surveys = Survey::read_all(args.shards.connect().await?).await?;
-    let report = match check::run(&surveys, &client, args.tables.selection()).await {
+    let mut surveys = Survey::read_all(args.shards.connect().await?).await?;
+    let report = match check::run(&mut surveys, &client, args.tables.selection()).await {
         Ok(report) => report,
         Err(error) => {
             // The reserves matter most while the cluster is down.

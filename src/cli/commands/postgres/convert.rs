@@ -152,6 +152,7 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
         Some(Exclusion::acquire(&args.shards.addresses()?).await?)
     };
     let mut surveys = Survey::read_all(args.shards.connect().await?).await?;
+    Survey::find_keys_in_cluster(&mut surveys, &client).await?;
     if args.native {
         surveys.iter_mut().for_each(Survey::include_all_named);
     }

@@ -135,14 +135,26 @@ fn note(kind: &str, finding: &Finding, output: &Output) {
 }
 
 /// Escapes the control characters that a name in a database can have, because they could rewrite
-/// the terminal's text.
+/// the terminal's text. A quoted name gets the escapes of SQL, so that a hint still runs.
 fn printable(text: impl Display) -> String {
+    let text = text.to_string();
     let mut escaped = String::new();
-    for character in text.to_string().chars() {
-        if character.is_control() {
-            escaped.extend(character.escape_default());
-        } else {
-            escaped.push(character);
+    for (position, part) in text.split('"').enumerate() {
+        let is_name = position % 2 == 1 && part.contains(char::is_control);
+        if is_name {
+            escaped.push_str("U&");
+        }
+        if position > 0 {
+            escaped.push('"');
+        }
+        for character in part.chars() {
+            if is_name && (character.is_control() || character == '\\') {
+                escaped.extend(format!("\\{:04X}", u32::from(character)).chars());
+            } else if character.is_control() {
+                escaped.extend(character.escape_default());
+            } else {
+                escaped.push(character);
+            }
         }
     }
     escaped
