@@ -157,6 +157,11 @@ class Worker(contextlib.ExitStack):
         assert value > self.last_id, "the ids must ascend"
         self.last_id = value
 
+    def run_batches(self, size: int, period: float, seconds: float) -> None:
+        for _ in range(math.ceil(seconds / period)):
+            self.photos.next_ids(size)
+            self.pass_time(int(period * SECOND) + CALL_TIME)
+
     def run(self, demand: Demand, seconds: float) -> None:
         until = self.time + seconds * SECOND
         while self.time < until:
@@ -298,7 +303,60 @@ class Cases(Simulation):
         worker.run(steady(1), 60)
         worker.requests.clear()
         worker.run(steady(1), 30)
-        self.assertEqual(set(worker.requests), {"read"})
+        self.assertEqual(worker.requests, [])
+        return worker
+
+    def assert_covers_batches(self, period: float) -> Worker:
+        worker = self.worker(900)
+        worker.run_batches(500, period, max(30, 2 * period))
+        waits = worker.waits
+        worker.is_down = True
+        worker.is_recording = False
+        worker.run_batches(500, period, 900)
+        self.assertEqual((worker.waits, worker.warnings), (waits, []))
+        return worker
+
+    def test_reserve_covers_batches_at_any_period(self) -> None:
+        for period in (1, 2, 7, 14, 16, 20, 100, 280, 300, 800):
+            with self.subTest(period=period):
+                self.assert_covers_batches(period)
+
+    def case_frequent_batches(self) -> Worker:
+        return self.assert_covers_batches(2)
+
+    def case_rare_batches(self) -> Worker:
+        return self.assert_covers_batches(280)
+
+    def test_batches_stop_waiting_for_leases_without_a_reserve(self) -> None:
+        worker = self.worker(0)
+        worker.run_batches(500, 2, 10)
+        waits = worker.waits
+
+        worker.run_batches(500, 2, 60)
+
+        self.assertEqual(worker.waits, waits)
+
+    def case_reading_is_reused_for_an_hour(self) -> Worker:
+        worker = self.worker(HOUR)
+        worker.run(steady(1 / 50), HOUR + 100)
+        self.assertEqual(worker.requests.count("read"), 1)
+        worker.run(steady(1 / 50), HOUR / 2)
+        self.assertEqual(worker.requests.count("read"), 2)
+        return worker
+
+    def case_buffer_that_covers_the_reserve_needs_no_read(self) -> Worker:
+        worker = self.worker(900)
+        worker.run(steady(1 / 20), 200)
+        self.assertEqual(worker.requests, [100])
+        return worker
+
+    def case_narrow_key_grows_with_use(self) -> Worker:
+        worker = self.worker(900, max_value=2**31 - 1)
+        worker.run(steady(20), 20)
+        self.assertLess(worker.left, 3_000)
+        worker.run(steady(20), 240)
+        worker.survive(steady(20), 900)
+        self.assertEqual(worker.warnings, [])
         return worker
 
     def test_short_burst_leases_no_reserve(self) -> None:
@@ -323,7 +381,7 @@ class Cases(Simulation):
 
     def case_nearly_exhausted(self) -> Worker:
         worker = self.worker(HOUR, max_value=12_345_678)
-        worker.run(steady(5), 50)
+        worker.run(steady(5), 80)
         self.assert_warns_once(worker, " to 1234 ids, which is 0.01% of those that remain; raise .* allows that")
         self.assertTrue(1234 <= worker.left < 1400, worker.left)
         return worker
@@ -375,13 +433,13 @@ class Cases(Simulation):
         worker.reject = reject_reads
         worker.run(steady(1), 35)
         self.assertLess(worker.left, 150)
+        self.assert_warns_once(worker, ", because the sequence cannot be read: .* denied")
         worker.reject = lambda _: None
         worker.run(steady(1), 15)
         worker.reject = reject_reads
-        worker.run(steady(4), 35)
-        self.assertTrue(8765 <= worker.left < 8900, worker.left)
-        self.assert_warns_once(worker, ", because the sequence cannot be read: .* denied")
-        self.assertEqual(worker.waits, 1)
+        worker.pass_time(HOUR * SECOND)
+        worker.run(steady(100), 50)
+        self.assertTrue(8765 <= worker.left < 10_500, worker.left)
         return worker
 
     def case_failure_while_a_read_is_due(self) -> Worker:
@@ -484,13 +542,39 @@ class Refills(Simulation):
                 self.assertEqual(len(worker.photos.next_ids(count)), count)
                 self.assertLess(worker.left, 200)
 
-    def test_only_a_top_up_is_optional_also_after_it_shrinks(self) -> None:
+    def test_read_that_a_quota_rejects_is_not_retried(self) -> None:
+        worker = self.worker_with_refill(Kind.READ)
+        worker.reject = lambda _: error_response("quota", retryable=True)
+
+        worker.pass_time(10 * SECOND)
+
+        self.assertEqual(worker.requests, ["read"])
+
+    def test_many_names_take_turns_and_never_delay_a_caller(self) -> None:
+        worker = self.worker(HOUR)
+        handles = [worker.photos]
+        for number in range(30):
+            worker.client.create_sequence(f"tenant{number}")
+            handles.append(worker.client.sequence(f"tenant{number}", reserve=HOUR))
+        for handle in handles:
+            handle.next_ids(10)
+        worker.pass_time(20 * SECOND)
+
+        for handle in handles:
+            handle.next_ids(10)
+        self.assertEqual(len(worker.tasks), 4)
+        handles[-1].next_ids(100)
+        worker.pass_time(SECOND)
+
+        self.assertGreater(min(handle._supply.buffer.left for handle in handles), HOUR / 2)
+
+    def test_only_reads_and_top_ups_are_optional_also_after_it_shrinks(self) -> None:
         worker = self.worker(HOUR, max_lease=2000)
         send = worker.client._transport.send
         seen = set()
 
         async def record(attempt: Any) -> Any:
-            is_top_up = (attempt.request.body or {}).get("count", 0) > 1000
+            is_top_up = attempt.request.is_local or (attempt.request.body or {}).get("count", 0) > 1000
             seen.add((is_top_up, b"\r\nHighwater-Optional: true\r\n" in _encode(Endpoint.of("http://a"), attempt)))
             return await send(attempt)
 

@@ -28,6 +28,7 @@ from ._results import AdvanceResult, SequenceInfo
 from ._router import Router
 from ._runtime import Scheduler, Transport, now
 from ._sizing import Bounds
+from ._slots import Slots
 from ._source import Source
 from ._supply import Supply
 from ._timing import Deadline
@@ -100,6 +101,7 @@ class BaseClient(Generic[Handle]):
         resolver = Resolver(self._scheduler, lambda: self._router.nodes)
         transport = HttpTransport(self._scheduler, trust, resolver)
         self._fork = ForkDetector()
+        self._slots = Slots()
         self._router: Router = Router(listed, credentials, transport, self._scheduler, self._fence, self._fork)
         self._discovery = Discovery(
             listed,
@@ -187,6 +189,7 @@ class BaseClient(Generic[Handle]):
         return Source(
             self._fork,
             self._scheduler,
+            self._slots,
             deadline=lambda: self.deadline,
             lease=lambda *arguments: self._lease_range(*arguments),
             show=lambda *arguments: self._show_limits(*arguments),
@@ -377,6 +380,7 @@ class BaseClient(Generic[Handle]):
         self._fence.lock = threading.Lock()
         for supply in self._live_supplies():
             supply.after_fork()
+        self._slots.after_fork()
         self._transport.after_fork()
         self._discovery.after_fork()
 

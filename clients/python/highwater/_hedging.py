@@ -160,14 +160,16 @@ class HedgedCall:
     def _is_too_large(self, failure: Failure) -> bool:
         """Whether this is a refill that should immediately continue with a smaller lease, or give up."""
         request = self._request
-        if request.refill is None or request.body is None:
+        if request.refill is None:
             return False
+        gives_up = failure.problem.get("code") == "quota" and not request.refill.waits_for_quota
+        if request.body is None:
+            return gives_up
         if failure.final and failure.problem["code"] == "exhausted" and request.key is None:
             return False  # another attempt may have taken the last ids, so this is an ordinary rejection
         count: int = request.body["count"]
         if failure.final and failure.problem["code"] in ("invalid_count", "exhausted"):
             return count > 1
-        gives_up = failure.problem.get("code") == "quota" and not request.refill.waits_for_quota
         if not (gives_up or quota_limit(failure.problem, count)):
             return False
         # Another attempt may have used up a rate quota, and only this call can still receive its grant.

@@ -19,6 +19,12 @@ _CHECK_DIVISOR = 8
 _MARGIN = 1.1
 # The target is at most the remaining ids divided by this, so that restarts cannot exhaust a small key.
 _REMAINING_DIVISOR = 10_000
+# The remaining ids divided by this cost nothing. A larger target must be earned by use, or each short job would waste it.
+_FREE_DIVISOR = 1_000_000
+# Such a target is at most this multiple of the ids that the handle has used.
+_USED_FACTOR = 4
+# The limits of a sequence rarely change, so a reading is reused for this long.
+_READING_SECONDS = 3600.0
 # After this many top-ups in one measurement, the target falls to the ids left.
 _TOP_UPS_MAX = 100
 # No sequence has more ids. This keeps the target of an absurd reserve finite.
@@ -39,6 +45,9 @@ class Plan(NamedTuple):
     missing: int = 0  # the ids that a top-up should lease
 
 
+_NO_REFILL = Plan(Kind.NONE)
+
+
 class _Start(NamedTuple):
     """The start of a measurement."""
 
@@ -51,22 +60,37 @@ class Reserve:
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds - _constants.AHEAD_SECONDS  # the lead covers the rest
+        #: Whether the reserve is longer than the default, which the lead covers.
+        self.exceeds_lead = self._seconds > 0
         #: The number of ids to keep beyond the lead.
         self.target = 0
+        #: The ids beyond the lead at which a refill is due. Until a read, that is the target without a limit.
+        self.threshold = 0
         #: The target that the measured rate requires, before any limit.
         self.wanted = 0
         #: The total of used ids at which `check` is due.
-        self.next_check: float = 0 if self._seconds > 0 else math.inf
+        self.next_check: float = 0 if self.exceeds_lead else math.inf
         self.is_read_due = False
         self._start: _Start | None = None
-        self._limit: int | None = None  # the largest target that the last successful read allows
+        self._checked_at = 0.0
+        self._measured_at = 0.0  # the end of the last measurement
+        self._used = 0  # the total at that time
+        self._read_at: float | None = None  # the end of the measurement that led to the last successful read
+        self._remaining = 0  # according to that read
+        self.is_time_based = False
         self._top_ups = 0  # in this measurement
         self._may_top_up = True
 
     @property
     def has_read(self) -> bool:
         """Whether any read has succeeded."""
-        return self._limit is not None
+        return self._read_at is not None
+
+    @property
+    def limit(self) -> int:
+        """The largest target that the last successful read allows, however many ids the handle uses."""
+        # The reserved ids of a time-based sequence would carry an old time.
+        return 0 if self.is_time_based else self._remaining // _REMAINING_DIVISOR
 
     def check(self, time: float, used: int) -> None:
         """Begins, continues or ends a measurement. Callers have taken `used` ids so far."""
@@ -74,10 +98,15 @@ class Reserve:
             self._start = _Start(time, used)
         elif time - self._start.time >= _MEASUREMENT_SECONDS:
             rate = (used - self._start.used) / (time - self._start.time)
-            self.wanted = math.ceil(min(rate * self._seconds * _MARGIN, _IDS_MAX))
-            self.is_read_due = True
+            # An outage can begin just before a batch, and then includes one more of them.
+            pause = min(time - self._checked_at, self._seconds)
+            self.wanted = math.ceil(min(rate * (self._seconds + pause) * _MARGIN, _IDS_MAX))
             self._top_ups = 0
             self._start = _Start(time, used)
+            self._measured_at = time
+            self._used = used
+            self._set_target(is_read_due=self._read_at is None or time - self._read_at >= _READING_SECONDS)
+        self._checked_at = time
         self.next_check = used + max((used - self._start.used) // _CHECK_DIVISOR, 1)
 
     def plan(self, left: int, lead: int) -> Plan:
@@ -85,22 +114,23 @@ class Reserve:
         # Callers come before the reserve.
         if left <= lead:
             return Plan(Kind.RANGE)
+        if left > self.threshold + lead:
+            return _NO_REFILL
         if self.is_read_due:
             return Plan(Kind.READ)
         if left < self.target and self._may_top_up:
             return Plan(Kind.TOP_UP, self.target + lead - left)
-        if left <= self.target + lead:
-            return Plan(Kind.RANGE)
-        return Plan(Kind.NONE)
+        return Plan(Kind.RANGE)
 
     def record_read(self, remaining: int, is_time_based: bool) -> None:
-        # The reserved ids of a time-based sequence would carry an old time.
-        self._limit = 0 if is_time_based else remaining // _REMAINING_DIVISOR
-        self._set_target()
+        self._read_at = self._measured_at
+        self._remaining = remaining
+        self.is_time_based = is_time_based
+        self._set_target(is_read_due=False)
 
     def record_failed_read(self) -> None:
         """Sets the target within the limit from the previous read."""
-        self._set_target()
+        self._set_target(is_read_due=False)
 
     def record_top_up(self, left: int) -> None:
         """Counts a granted top-up. `left` includes its ids."""
@@ -118,12 +148,16 @@ class Reserve:
             self._start = None
             self.next_check = 0
 
-    def _set_target(self) -> None:
-        self.target = min(self.wanted, self._limit or 0)
-        self.is_read_due = False
+    def _set_target(self, is_read_due: bool) -> None:
+        earned = max(self._remaining // _FREE_DIVISOR, self._used * _USED_FACTOR)
+        self.target = min(self.wanted, self.limit, earned)
+        self.threshold = self.wanted if is_read_due else self.target
+        self.is_read_due = is_read_due
         self._may_top_up = True
 
     def _end_top_ups(self, left: int) -> None:
         self.target = min(self.target, left)
+        if not self.is_read_due:
+            self.threshold = self.target
         # The next call leaves less than this target. Without the flag, each call would repeat a rejected top-up.
         self._may_top_up = False

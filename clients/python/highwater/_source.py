@@ -13,6 +13,7 @@ from ._protocol import Refill, quota_limit
 from ._results import SequenceInfo
 from ._runtime import Scheduler, now
 from ._sizing import Sizer
+from ._slots import Slots
 
 
 class Source(NamedTuple):
@@ -20,6 +21,7 @@ class Source(NamedTuple):
 
     fork: ForkDetector
     scheduler: Scheduler
+    slots: Slots
     deadline: Callable[[], float]  # returns the seconds that a call may take, which the application may change
     # These take the sequence's name, and the seconds until they must end.
     lease: Callable[[str, int, float, Refill], Awaitable[Grant]]

@@ -26,6 +26,8 @@ from ._timing import jitter
 _FAST_PATH_IDS_MAX = 512
 # A refill that begins within this many seconds of a warning fails silently. A log handler may have started it.
 _WARNING_INTERVAL = 10.0
+# After a quota has rejected a refill for the reserve, its slot stays unused for this many seconds.
+_QUOTA_PAUSE = 1.0
 
 
 class _Step(NamedTuple):
@@ -35,6 +37,11 @@ class _Step(NamedTuple):
     created: Task[None] | None = None  # a refill that the caller must start
     joined: Task[None] | None = None  # another caller's refill
     failure: Exception | None = None
+    shortfall: Shortfall | None = None  # of a measurement that this step has ended
+
+
+#: A refill's work. It receives its own task and the time at which it must end, and returns a rejection that it has handled.
+_Work = Callable[["Task[None]", float], Awaitable["HighwaterError | None"]]
 
 
 class Call:
@@ -89,6 +96,7 @@ class Supply:
         self._reserve = Reserve(self.reserve_seconds)
         self._refill: Task[None] | None = None
         self._last_read: Task[None] | None = None
+        self._source: Source | None = None  # that of the latest refill, with which the next one starts without a call
         self._refill_expires = self._refill_after = 0.0
         self._demand = 0  # the ids that callers of the current refill wait for
         self._backlog = 0  # the part of the demand that the last refill did not cover
@@ -128,6 +136,7 @@ class Supply:
 
     async def drain(self, source: Source) -> list[range]:
         """Empties the buffer and returns its ids, including those of a refill in flight."""
+        self._source = None  # no refill may follow the one in flight
         refill = self._live_refill()
         if refill is not None and refill is not self._last_read:  # a read brings no ids
             await refill.wait(source.deadline())
@@ -168,6 +177,8 @@ class Supply:
         earlier = self._refill
         try:
             step = self._step(source, call, waits)
+            if step.shortfall:
+                self._reserve_log.report(step.shortfall)
             return step if step.created is None or self._start(source, step.created) else _Step([])
         except BaseException:
             refill = self._refill
@@ -180,12 +191,14 @@ class Supply:
         if call.is_closed():
             raise Closed(f"sequence {self.name} is closed: call Client.sequence() for a new handle")
         taken = self._take(call, waits)
+        shortfall = None
         if taken and self.buffer.position >= self._reserve.next_check:
             self._reserve.check(now(), self.buffer.position)
+            shortfall = self._limit_of_sequence()
         if taken or not waits:
             created = self._refill_ahead(source, call)
             failure = self._unreported or self._failure
-            return _Step(taken, created, failure=None if taken or isinstance(failure, MAY_PASS) else failure)
+            return _Step(taken, created, None, None if taken or isinstance(failure, MAY_PASS) else failure, shortfall)
         if self._unreported:
             return _Step([], failure=self._unreported)
         joined = self._live_refill()
@@ -200,7 +213,9 @@ class Supply:
         self.buffer.add(ids, expires)
 
     def _lease_count(self, needed: int) -> int:
-        return self._sizer.next_count(self.buffer.position, max(needed, self._backlog))
+        # A waiting batch will take the ids that are left. Without them, its refill would measure a rate of 0.
+        used = self.buffer.position + (self.buffer.left if needed else 0)
+        return self._sizer.next_count(used, max(needed, self._backlog))
 
     def _live_refill(self) -> Task[None] | None:
         """Returns the refill in flight, if the caller can wait for it."""
@@ -216,7 +231,11 @@ class Supply:
         lead = self._sizer.lead
         plan = self._reserve.plan(left, lead)
         if plan.kind is Kind.NONE:
-            self._open_fast_path(left - self._reserve.target - lead - 1)
+            # A batch never uses the fast path, and a single id opens it.
+            if call.count == 1:
+                self._open_fast_path(left - self._reserve.threshold - lead - 1)
+            else:
+                self.buffer.close_cursor()
         elif self._unreported or self._live_refill():
             self._open_fast_path(_FAST_PATH_IDS_MAX)
         else:
@@ -231,43 +250,83 @@ class Supply:
     def _prefetch(self, source: Source, plan: Plan) -> Task[None] | None:
         if now() < self._refill_after or not source.scheduler.is_available():
             return None
+        if not self._reserve.exceeds_lead or self.buffer.left <= self._sizer.lead:
+            return self._create_range(source, 0)
+
+        self._source = source
+        slot = source.slots.acquire(now() + source.deadline() + _QUOTA_PAUSE, self._refill_without_call)
+        if slot is None:
+            self._demand = 0  # this caller has its ids, so the demand must not cancel the handle's turn
+            return None
         if plan.kind is Kind.READ:
-            self._last_read = self._create_refill(source, partial(self._read_sequence, source))
+            self._last_read = self._create_refill(source, partial(self._read_sequence, source), slot)
             return self._last_read
         if plan.kind is Kind.TOP_UP:
             count = self._sizer.within_limits(plan.missing)
-            return self._create_refill(source, partial(self._lease_top_up, source, self._sizer, count))
-        return self._create_range(source, 0)
+            return self._create_refill(source, partial(self._lease_top_up, source, self._sizer, count), slot)
+        return self._create_range(source, 0, slot)
 
-    def _create_range(self, source: Source, needed: int) -> Task[None]:
+    def _create_range(self, source: Source, needed: int, slot: object = None) -> Task[None]:
         count = self._lease_count(needed)
         work = partial(self._lease_range, source, self._sizer, count, instant(self.max_age), self._cause)
-        return self._create_refill(source, work)
+        return self._create_refill(source, work, slot)
 
-    def _create_refill(self, source: Source, work: Callable[[Task[None], float], Awaitable[None]]) -> Task[None]:
-        """Requires the lock. The caller passes the result to `_start` after it has released the lock.
-
-        `work` receives its own task, and the time at which it must end.
-        """
+    def _create_refill(self, source: Source, work: _Work, slot: object) -> Task[None]:
+        """Requires the lock. The caller passes the result to `_start` after it has released the lock."""
         began = now()
         # The refill gives up before its waiters do, so that they receive its error.
         until = began + source.deadline() - min(source.deadline() / 10, 0.1)
 
         async def run() -> None:
+            has_succeeded = False
             try:
-                await work(refill, until)
+                rejection = await work(refill, until)
+                has_succeeded = rejection is None
+                if rejection is not None and rejection.code == "quota":
+                    refill.finish(None)  # no caller waits for the pause
+                    await source.scheduler.sleep(_QUOTA_PAUSE)
             except Exception as error:
                 self._fail(source, refill, error, began)
+            finally:
+                source.slots.release(slot)
+            if self._reserve.exceeds_lead:
+                self._continue_after(source, has_succeeded)
 
         refill: Task[None] = source.scheduler.create_task(run)
         # `drain` reads both fields without the lock, so nothing is computed between the assignments.
         refill_expires = began + source.deadline()
         self._refill = refill
         self._refill_expires = refill_expires
+        self._source = source if self._reserve.exceeds_lead else None
         self._demand = self._backlog = 0
         if self._failure_raised:
             self._failure = None  # its cause may be gone, and this refill finds out
         return refill
+
+    def _continue_after(self, source: Source, has_succeeded: bool) -> None:
+        """Starts the next refills. If each call leaves the buffer low, calls would start only ranges, and no reserve."""
+        source.fork.check()  # a log handler may have forked
+        if must_bypass_patch():
+            return
+        # This handle goes first, so that it has its top-up before another handle's read.
+        if has_succeeded:
+            self._refill_without_call()
+        source.slots.resume_waiting()
+
+    def _refill_without_call(self) -> None:
+        planned = self._plan_without_call()
+        if planned is not None:
+            self._start(*planned)
+
+    @locked
+    def _plan_without_call(self) -> tuple[Source, Task[None]] | None:
+        source = self._source  # a close, a discard or a fork drops it
+        # A waiting caller plans the next refill when it has taken its ids.
+        if source is None or self._refill or self._demand or self._unreported:
+            return None
+        plan = self._reserve.plan(self.buffer.left, self._sizer.lead)
+        refill = None if plan.kind is Kind.NONE else self._prefetch(source, plan)
+        return None if refill is None else (source, refill)
 
     def _start(self, source: Source, refill: Task[None]) -> bool:
         """Returns False in a child that another green thread forked meanwhile. The parent then owns the taken ids."""
@@ -311,7 +370,9 @@ class Supply:
             self._refill_after = 0.0  # the reserve returns as soon as the cluster does
         return True
 
-    async def _lease_top_up(self, source: Source, sizer: Sizer, count: int, refill: Task[None], until: float) -> None:
+    async def _lease_top_up(
+        self, source: Source, sizer: Sizer, count: int, refill: Task[None], until: float
+    ) -> Refused | None:
         # A top-up must not compete for a quota with workers that need ids now.
         link = Refill(lambda: refill.is_over, _hide_from_callers, waits_for_quota=False)
         try:
@@ -319,10 +380,11 @@ class Supply:
         except Refused as error:
             source.fork.check()
             self._reserve_log.report(self._record_rejected_top_up(refill), error)
-            return
+            return error
         source.fork.check()
         self._reserve_log.report(self._record_top_up(refill, ids))
         log(logging.DEBUG, "leased %d ids for the reserve of %s: %d to %d", len(ids), self.name, ids[0], ids[-1])
+        return None
 
     @locked
     def _record_top_up(self, refill: Task[None], ids: range) -> Shortfall | None:
@@ -339,38 +401,31 @@ class Supply:
         self._reserve.record_rejection(self.buffer.left)
         return self._shortfall(Limit.REJECTED)
 
-    async def _read_sequence(self, source: Source, refill: Task[None], until: float) -> None:
-        link = Refill(lambda: refill.is_over, _hide_from_callers)
+    async def _read_sequence(self, source: Source, refill: Task[None], until: float) -> HighwaterError | None:
+        link = Refill(lambda: refill.is_over, _hide_from_callers, waits_for_quota=False)
         try:
             info = await source.show_local(self.name, until - now(), link)
         except HighwaterError as error:
             source.fork.check()
             self._reserve_log.report(self._record_failed_read(refill), error)
-        else:
-            source.fork.check()
-            self._reserve_log.report(self._record_read(refill, info))
-        source.fork.check()  # a log handler may have forked
-        lease = None if must_bypass_patch() else self._lease_after_read(source, refill)
-        if lease is not None:
-            self._start(source, lease)
-
-    @locked
-    def _lease_after_read(self, source: Source, read: Task[None]) -> Task[None] | None:
-        """Creates a lease without a call. If calls are rare, each ends a measurement and would start only a read."""
-        if read is not self._last_read:  # a close, a discard or a fork has dropped it
-            return None
-        if self._refill or self._demand or self._unreported:
-            return None
-        plan = self._reserve.plan(self.buffer.left, self._sizer.lead)
-        return self._prefetch(source, plan) if plan.kind in (Kind.RANGE, Kind.TOP_UP) else None
+            return error
+        source.fork.check()
+        self._reserve_log.report(self._record_read(refill, info))
+        return None
 
     @locked
     def _record_read(self, refill: Task[None], info: SequenceInfo) -> Shortfall | None:
         if not self._end_without_ids(refill):
             return None
-        is_time_based = info.get("time") is not None
-        self._reserve.record_read(info["remaining"], is_time_based)
-        return self._shortfall(Limit.TIME_BASED if is_time_based else Limit.FEW_REMAINING)
+        self._reserve.record_read(info["remaining"], info.get("time") is not None)
+        return self._limit_of_sequence()
+
+    def _limit_of_sequence(self) -> Shortfall | None:
+        """Returns the sequence's limit if the target has reached it. A target that still grows with use is no shortfall."""
+        reserve = self._reserve
+        if not reserve.has_read or reserve.target < reserve.limit:
+            return None
+        return self._shortfall(Limit.TIME_BASED if reserve.is_time_based else Limit.FEW_REMAINING)
 
     @locked
     def _record_failed_read(self, refill: Task[None]) -> Shortfall | None:

@@ -322,7 +322,8 @@ class Interruptions(ConvertedShard):
         location = f"highwater.location_of('{ticket}')"
 
         id = value(
-            self.app, f"SELECT highwater.take('{self.name}', '{ticket}', '{counter}', 1, 10, last_value, {location}) FROM {stamp}"
+            self.app,
+            f"SELECT highwater.take('{self.name}', '{ticket}', '{counter}', 1, 10, last_value, {location}) FROM {stamp}",
         )
 
         self.assertGreater(id, 12)

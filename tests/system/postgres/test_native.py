@@ -241,7 +241,9 @@ class WayBack(Native):
     def dump(self, shard):
         """Returns the statements of a schema dump without the ranges of its sequences."""
         text = run(programs() / "pg_dump", "--schema-only", shard.address())
-        return [line for line in text.splitlines() if not re.match(r"\s*(START WITH|(NO )?M(IN|AX)VALUE|\\(un)?restrict)", line)]
+        return [
+            line for line in text.splitlines() if not re.match(r"\s*(START WITH|(NO )?M(IN|AX)VALUE|\\(un)?restrict)", line)
+        ]
 
     def test_schema_of_50_tables_differs_only_in_the_ranges(self):
         self.server.run("CREATE ROLE writer LOGIN; CREATE ROLE loader; CREATE ROLE reader")

@@ -163,7 +163,7 @@ class Recipes(Pages):
         self.assertEqual(self.sql("SELECT max_age_seconds FROM highwater.reserves()"), [1, 1])
         ids = self.sql(INSERT)
 
-        self.shell(f"{CONVERT} {span(GUIDE, '--reserve')}")
+        self.shell(f"{CONVERT} {span(GUIDE, '--reserve 1h')}")
         self.assertEqual(self.sql("SELECT reserve_seconds FROM highwater.reserves()"), [3600, 3600])
         self.assert_shared(ids + self.sql(INSERT))
 
