@@ -121,6 +121,12 @@ install_release_packages() {
     # Runs the alert rules and the dashboard queries.
     command -v promtool >/dev/null || wanted+=(prometheus)
     ruby -r activerecord-import -e '' 2>/dev/null || wanted+=(ruby-activerecord-import)
+    # These frameworks name their sequences, so they run on shards with native sequences.
+    compgen -G '/usr/lib/php/*/pdo_pgsql.so' >/dev/null || wanted+=(php-pgsql)
+    [[ -d /usr/share/php/Doctrine/ORM ]] || wanted+=(php-doctrine-orm)
+    [[ -d /usr/share/php/Symfony/Component/Cache ]] || wanted+=(php-symfony-cache)
+    [[ -e /usr/share/java/eclipselink.jar ]] || wanted+=(libeclipselink-java)
+    [[ -e /usr/share/java/asm-all.jar ]] || wanted+=(libasm-java)
     install_debian "${wanted[@]}"
 }
 
