@@ -30,6 +30,8 @@ pub(super) struct Counter {
     id: CounterId,
     /// The latest value, including cached ones.
     value: u64,
+    /// Whether the sequence has returned that value, or will return it next.
+    is_called: bool,
     increment: u64,
     pub(super) max_value: u64,
     /// The highest id in the keys that it supplies.
@@ -48,8 +50,13 @@ impl Counter {
         value + self.increment - 1
     }
 
-    pub(super) fn value(&self) -> u64 {
-        self.value
+    /// Returns the lowest id that neither the sequence nor a client's block has reached.
+    pub(super) fn first_unused_id(&self) -> u64 {
+        if self.is_called {
+            self.value + self.increment
+        } else {
+            self.value
+        }
     }
 
     pub(super) fn highest_id(&self) -> u64 {
@@ -308,6 +315,7 @@ mod tests {
             increment,
             max_value: column_max,
             stored_id: value,
+            is_called: true,
             has_blocks: false,
         };
         Usage {

@@ -6,6 +6,7 @@ use tokio_postgres::error::SqlState;
 use super::error::{Error, Finding};
 use super::keys::{Key, LocalSequence};
 use super::margin::Counter;
+use super::record::NativeRange;
 use super::shard::Shard;
 use super::sql::{self, identifier, literal};
 
@@ -17,13 +18,17 @@ pub(super) async fn stored_id(shard: &Shard, keys: &[&Key]) -> Result<u64, Error
     highest_stored(shard, keys, |_| String::new()).await
 }
 
-/// Returns the highest id of these keys that is at most `limit`, or 0.
-pub(super) async fn stored_id_up_to(
+/// Returns the highest id of these keys within a range, or 0.
+pub(super) async fn stored_id_within(
     shard: &Shard,
     keys: &[&Key],
-    limit: u64,
+    range: &NativeRange,
 ) -> Result<u64, Error> {
-    highest_stored(shard, keys, |column| format!("WHERE {column} <= {limit}")).await
+    let NativeRange { first, last, .. } = range;
+    highest_stored(shard, keys, |column| {
+        format!("WHERE {column} BETWEEN {first} AND {last}")
+    })
+    .await
 }
 
 async fn highest_stored(
@@ -104,7 +109,7 @@ pub(super) async fn counter(
     let samples: Vec<_> = keys.iter().map(has_blocks).collect();
     let query = format!(
         "SELECT json_build_object('value', greatest(last_value, 0), 'increment', seqincrement,
-            'max_value', seqmax, 'stored_id', {stored_id},
+            'is_called', is_called, 'max_value', seqmax, 'stored_id', {stored_id},
             'has_blocks', CASE WHEN seqincrement > 1 THEN {} ELSE false END)
          FROM {} s, pg_sequence p WHERE seqrelid = {}::regclass",
         samples.join(" OR "),

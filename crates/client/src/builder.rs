@@ -17,6 +17,7 @@ use crate::per_process::PerProcess;
 use crate::resolver::Resolver;
 use crate::retries::RetryLimiter;
 use crate::sequence::Registry;
+use crate::sequence::Slots;
 use crate::state::{Shared, State};
 use crate::transport::{SendFn, Transport};
 use crate::{Client, FakeCluster, Setback};
@@ -208,6 +209,7 @@ impl ClientBuilder {
             retries: RetryLimiter::default(),
             on_retry: self.on_retry,
             handles: Registry::default(),
+            slots: Slots::default(),
             pool_generation: AtomicU64::default(),
         };
         Ok(Client {

@@ -306,7 +306,7 @@ impl<'a> Call<'a> {
             AttemptOutcome::NotApplied {
                 reason: SetbackReason::Problem(problem),
                 ..
-            } if self.should_shrink_for_rate(candidate, finished.facts) => {
+            } if self.should_shrink_for_rate(candidate, &problem, finished.facts) => {
                 Some(Err(ClientError::Refused { problem }))
             }
             AttemptOutcome::NotApplied {
@@ -367,12 +367,18 @@ impl<'a> Call<'a> {
         None
     }
 
-    fn should_shrink_for_rate(&self, candidate: Candidate<'a>, facts: ProblemFacts) -> bool {
+    fn should_shrink_for_rate(
+        &self,
+        candidate: Candidate<'a>,
+        problem: &Problem,
+        facts: ProblemFacts,
+    ) -> bool {
         // Another attempt may have used up the quota, and its range may still arrive.
         if self.may_have_changed() {
             return false;
         }
-        self.request.should_shrink_for_rate(facts, candidate)
+        self.request
+            .should_shrink_for_rate(problem, facts, candidate)
     }
 
     fn back_off(&mut self, candidate: Candidate<'a>, retry_after: Option<Duration>) {

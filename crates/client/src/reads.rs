@@ -4,7 +4,7 @@ use std::num::NonZeroU32;
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
-    SequenceBody, SequenceStatusBody, SequenceStatusesBody, SequencesBody,
+    SequenceBody, SequenceStatusBody, SequenceStatusesBody, SequencesBody, Urgency,
 };
 use reqwest::Method;
 
@@ -65,8 +65,19 @@ impl<'a> Reads<'a> {
     /// # Errors
     /// As for [`Reads::sequence`].
     pub async fn status(self, sequence: &SequenceName) -> Result<SequenceStatusBody, ClientError> {
+        self.status_with(sequence, Urgency::Needed).await
+    }
+
+    pub(crate) async fn status_with(
+        self,
+        sequence: &SequenceName,
+        urgency: Urgency,
+    ) -> Result<SequenceStatusBody, ClientError> {
         let request = self.request(format!("/v1/sequences/{sequence}"));
-        self.client.call(request).await?.parse_body(Some)
+        self.client
+            .call(request.with_urgency(urgency))
+            .await?
+            .parse_body(Some)
     }
 
     /// Returns one page of sequences, including retired ones. To get the following page, pass the

@@ -71,13 +71,13 @@ pub(crate) struct Request {
     /// The code with which the cluster rejects a duplicate of the successful request.
     duplicate_code: Option<ProblemCode>,
     refill: Option<Refill>,
+    urgency: Urgency,
 }
 
 /// A lease for a handle's buffer, which the handle can replace with a smaller one.
 #[derive(Debug)]
 struct Refill {
     count: RangeCount,
-    urgency: Urgency,
     last_error: LastErrorResponse,
 }
 
@@ -98,6 +98,7 @@ impl Request {
             reports_no_change: |_| false,
             duplicate_code: None,
             refill: None,
+            urgency: Urgency::Needed,
         }
     }
 
@@ -168,11 +169,12 @@ impl Request {
         urgency: Urgency,
         last_error: LastErrorResponse,
     ) -> Self {
-        self.refill = Some(Refill {
-            count,
-            urgency,
-            last_error,
-        });
+        self.refill = Some(Refill { count, last_error });
+        self.with_urgency(urgency)
+    }
+
+    pub(crate) fn with_urgency(mut self, urgency: Urgency) -> Self {
+        self.urgency = urgency;
         self
     }
 
@@ -203,29 +205,29 @@ impl Request {
     }
 
     /// Returns whether a smaller lease, or none, is better than waiting for a rate quota. That is
-    /// the case if this lease is optional or needs more than one second's quota, or if other workers
+    /// the case if this request is optional or needs more than one second's quota, or if other workers
     /// used up the quota while it waited.
     pub(crate) fn should_shrink_for_rate(
         &self,
+        problem: &Problem,
         facts: ProblemFacts,
         candidate: Candidate<'_>,
     ) -> bool {
+        if self.is_optional() {
+            return problem.code == ProblemCode::Quota.name();
+        }
         let Some(rate) = facts.ids_per_second else {
             return false;
         };
-        if self.is_optional() {
-            return true;
-        }
         let Some(count) = self.shrinkable_count() else {
             return false;
         };
         rate < u64::from(count.get()) || candidate.is_retry()
     }
 
-    /// Returns whether this is a lease for a handle's reserve.
+    /// Returns whether only a handle's reserve needs this request.
     pub(crate) fn is_optional(&self) -> bool {
-        let refill = self.refill.as_ref();
-        refill.is_some_and(|refill| refill.urgency == Urgency::Optional)
+        self.urgency == Urgency::Optional
     }
 
     fn shrinkable_count(&self) -> Option<RangeCount> {

@@ -16,6 +16,7 @@ use crate::nodes::Nodes;
 use crate::per_process::PerProcess;
 use crate::resolver::Resolver;
 use crate::retries::RetryLimiter;
+use crate::sequence::Slots;
 use crate::sequence::{Background, Registry};
 use crate::{BuildError, Client, OpenError, Setback};
 
@@ -32,6 +33,7 @@ pub(crate) struct Shared {
     pub(crate) retries: RetryLimiter,
     pub(crate) on_retry: Option<fn(&Setback)>,
     pub(crate) handles: Registry,
+    pub(crate) slots: Slots,
     /// Connections that were opened under an earlier value are not used again.
     pub(crate) pool_generation: AtomicU64,
 }
@@ -119,6 +121,7 @@ impl State {
             retries: RetryLimiter::default(),
             on_retry: parent.on_retry,
             handles: Registry::default(),
+            slots: Slots::default(),
             pool_generation: AtomicU64::default(),
         };
         Self::without_pools(Arc::new(shared), self.deadline)

@@ -297,7 +297,8 @@ impl PlannedSequence<'_> {
                     None if self.decision.is_native() => continue,
                     None => format!("the sequence {relation} is still native"),
                 };
-                differences.push(Finding::new(what, CONVERT_HINT));
+                let hint = format!("unless this database is a copy for tests, {CONVERT_HINT}");
+                differences.push(Finding::new(what, hint));
                 continue;
             }
             let hint = format!("{CONVERT_HINT}; {}", local.sequence.mark_hint());

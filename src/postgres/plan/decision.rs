@@ -104,7 +104,7 @@ impl Decision {
 }
 
 impl Part<'_> {
-    async fn read(&self, group: &Group<'_>) -> Result<Reading, Error> {
+    async fn read(&self, group: &Group<'_>, ranges: &[RangeReading]) -> Result<Reading, Error> {
         let shard = self.shard();
         let mut reading = Reading::default();
         // The role may be unable to read a table that is not selected.
@@ -115,13 +115,7 @@ impl Part<'_> {
             &[]
         };
         let mut stored_id = positions::stored_id(shard, keys).await?;
-        for local in &self.locals {
-            if let Some(range) = local.range {
-                reading
-                    .ranges
-                    .push(RangeReading::new(self, local, range).await?);
-                continue;
-            }
+        for local in self.locals.iter().filter(|it| it.range.is_none()) {
             let mut counter = positions::counter(shard, local.sequence, &local.keys).await?;
             if let Some(original) = self.survey.records.before_cap(local.sequence) {
                 counter.max_value = original.max_value.unsigned_abs();
@@ -141,11 +135,8 @@ impl Part<'_> {
             .filter_map(|it| Some(it.range.as_ref()?.mark))
             .fold(held_id, u64::max);
         reading.has_unknown_leases = stored_id > 0 && held_id == 0;
-        stored_id = reading
-            .ranges
-            .iter()
-            .map(|it| it.highest_id)
-            .fold(stored_id, u64::max);
+        let own_ranges = ranges.iter().filter(|it| it.is_on(shard));
+        stored_id = own_ranges.map(|it| it.highest_id).fold(stored_id, u64::max);
         let leased = Leased {
             id: stored_id.max(held_id),
             is_stored: stored_id >= held_id,
@@ -159,9 +150,18 @@ impl Part<'_> {
 impl Group<'_> {
     pub(super) async fn read(&self) -> Result<Reading, Error> {
         let mut all = Reading::default();
-        for reading in each(&self.parts, async |part| part.read(self).await).await? {
+        // Each range needs the connections of all shards, so they take turns.
+        for part in &self.parts {
+            for local in &part.locals {
+                if let Some(range) = local.range {
+                    all.ranges
+                        .push(RangeReading::new(self, part, local, range).await?);
+                }
+            }
+        }
+        for reading in each(&self.parts, async |part| part.read(self, &all.ranges).await).await? {
             all.counters.extend(reading.counters);
-            all.ranges.extend(reading.ranges);
+
             all.stand_in_id = all.stand_in_id.max(reading.stand_in_id);
             all.leased = all.leased.max(reading.leased);
             all.has_unknown_leases |= reading.has_unknown_leases;

@@ -14,6 +14,7 @@ use crate::postgres::error::{Error, Finding};
 use crate::postgres::margin::{CounterId, Limits};
 use crate::postgres::positions;
 use crate::postgres::record::NativeRange;
+use crate::postgres::shard::{Shard, each};
 
 /// The size of a range for a wide key. The default maximum has room for 9,000 of them.
 const WIDE_RANGE_IDS: u64 = 1_000_000_000_000;
@@ -30,7 +31,7 @@ pub(in crate::postgres) enum Defect {
     BoundsLost,
     Overlaps,
     Copied,
-    /// A stored id of the range is above the sequence's position.
+    /// A shard has stored an id from the unused part of the range.
     Behind,
     Low {
         percent_left: u64,
@@ -72,23 +73,32 @@ pub(in crate::postgres) struct Ranges {
 }
 
 impl RangeReading {
+    pub(super) fn is_on(&self, shard: &Shard) -> bool {
+        self.id.0 == shard.id
+    }
+
     pub(super) async fn new(
+        group: &Group<'_>,
         part: &Part<'_>,
         local: &Local<'_>,
         range: &NativeRange,
     ) -> Result<Self, Error> {
         let shard = part.shard();
         let sequence = local.sequence;
-        // The stored ids come first, because the position rises.
-        let stored_id = positions::stored_id_up_to(shard, &local.keys, range.last).await?;
+        // Rows move, and fixtures have ids of their own, so any shard can store an id of the range. The
+        // stored ids come first, because the position rises.
+        let stored_ids = each(&group.parts, async |other| {
+            positions::stored_id_within(other.shard(), &Vec::from_iter(other.keys()), range).await
+        });
+        let stored_id = stored_ids.await?.into_iter().max().unwrap_or(0);
         let counter = positions::counter(shard, sequence, &local.keys).await?;
-        let ids_left = range.last.saturating_sub(counter.value());
+        let ids_left = range.last.saturating_sub(counter.first_unused_id());
         let size = (range.last - range.first).max(1);
         let defect = if !range.confines(sequence) {
             Some(Defect::BoundsLost)
         } else if !range.belongs_to(&shard.setup, &local.keys) {
             Some(Defect::Copied)
-        } else if stored_id > counter.value() + range.increment - 1 {
+        } else if stored_id >= counter.first_unused_id() {
             Some(Defect::Behind)
         } else if ids_left < size / RENEWAL_DIVISOR {
             let percent_left =

@@ -81,6 +81,8 @@ postgres_tests! {
     no_order_of_foreign_registers_repeats_an_id: "test_foreign_registers.EveryOrder",
     #[ignore = "extends the interruptions of a first conversion: run scripts/test-release"]
     convert_moves_between_settings_after_a_kill_at_each_step: "test_interruptions.Moves",
+    #[ignore = "tests an application: run scripts/test-release"]
+    frameworks_work_unchanged_with_native_sequences: "test_native_frameworks",
     #[ignore = "tests a large schema: run scripts/test-release"]
     procedure_fills_many_reserves: "test_reserves.ManyReserves",
     #[ignore = "tests availability: run scripts/test-release"]

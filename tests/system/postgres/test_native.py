@@ -183,6 +183,13 @@ class Defects(Native):
 
         self.assert_repaired("is below a stored id")
 
+    def test_restarted_sequence_whose_only_row_has_moved_to_another_shard(self):
+        first = self.shards[0].value(BOUNDS)[0]
+        self.shards[1].run(f"INSERT INTO photos VALUES ({first})")
+        self.shards[0].run("TRUNCATE photos RESTART IDENTITY")
+
+        self.assert_repaired("is below a stored id")
+
     def test_less_than_a_quarter_left(self):
         self.shards[0].run("INSERT INTO photos SELECT FROM generate_series(1, 7400)")
         self.check(*self.shards)

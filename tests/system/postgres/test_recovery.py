@@ -257,7 +257,8 @@ class NewCluster(Recovery):
         with self.server.connect(database="shard1") as first, self.server.connect(database="shard2") as second:
             tokens = [value(first, token), value(second, token)]
             # The command waits for this transaction just after it has replaced the token of the second shard.
-            second.execute("BEGIN; ALTER FUNCTION highwater.record_of_shard() COST 1")
+            second.execute("ALTER EVENT TRIGGER highwater_check_defaults DISABLE")
+            second.execute("BEGIN; ALTER EVENT TRIGGER highwater_check_defaults ENABLE")
             with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
                 try:
                     wait_until(lambda: value(first, token) != tokens[0])

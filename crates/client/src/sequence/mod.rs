@@ -22,6 +22,7 @@ mod refill;
 mod registry;
 mod reserve;
 mod size;
+mod slots;
 mod stock;
 mod supply;
 mod telemetry;
@@ -39,6 +40,7 @@ pub use builder::SequenceBuilder;
 pub use error::{NextError, OpenError, ReserveError};
 pub use ids::Ids;
 pub(crate) use registry::Registry;
+pub(crate) use slots::Slots;
 
 use std::future::{Future, poll_fn};
 use std::pin::pin;

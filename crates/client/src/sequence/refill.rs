@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use highwater_common::sequence::RangeCount;
 use highwater_common::wire::{ProblemFacts, ProblemOutcome, Urgency};
-use tokio::sync::oneshot;
+use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::sleep_until;
 
 use super::buffer::Piece;
@@ -62,6 +62,8 @@ pub(super) struct Refill {
     failures: Option<Failures>,
     /// The causes of a short reserve that have been logged.
     logged: BTreeSet<Shortfall>,
+    /// Whether the start of an outage has been logged, and its end has not.
+    has_logged_outage: bool,
 }
 
 /// A run of consecutive leases that failed with transient errors.
@@ -89,6 +91,7 @@ impl Refill {
             changes: 0,
             failures: None,
             logged: BTreeSet::new(),
+            has_logged_outage: false,
         }
     }
 
@@ -102,9 +105,18 @@ impl Refill {
                 () = supply.wait_for_demand() => {}
             }
             supply.record_remaining_time();
-            while !supply.is_halted()
-                && let Some(need) = supply.need().or_else(|| supply.finish_refill())
+            self.update_reserve(None, |reserve, _| reserve.take_shortfall());
+            while !supply.is_halted() && supply.need().or_else(|| supply.finish_refill()).is_some()
             {
+                let slot = tokio::select! {
+                    biased;
+                    slot = wait_for_slot(&supply) => slot,
+                    _ = &mut closing => return None,
+                };
+                // Callers may have changed the buffer during the wait.
+                let Some(need) = supply.need() else {
+                    continue;
+                };
                 // Finish a lease in flight even if the handle closes, so that `close` can report
                 // its ids as unused.
                 let fetched = match need {
@@ -115,6 +127,7 @@ impl Refill {
                     Need::Range => self.fetch(None).await,
                     Need::TopUp(count) => self.fetch(Some(count)).await,
                 };
+                drop(slot);
                 supply.record_remaining_time();
                 match fetched {
                     Ok(None) => {}
@@ -139,8 +152,9 @@ impl Refill {
         let supply = Arc::clone(&self.supply);
         let failure = self.failures.as_ref().map(|failures| failures.last.clone());
         let reads = supply.client().reads(Consistency::Local);
-        let status = reads.status(supply.sequence());
+        let status = reads.status_with(supply.sequence(), Urgency::Optional);
         let status = run_with_waiter_timeouts(&supply, failure, status).await;
+        self.pause_after_quota(status.as_ref().err());
         let reading = match &status {
             Ok(status) if status.time.is_some() => Reading::TimeBased,
             Ok(status) => Reading::Counter {
@@ -151,6 +165,12 @@ impl Refill {
         self.update_reserve(status.err().as_ref(), |reserve, _| {
             reserve.record_read(reading)
         });
+    }
+
+    fn pause_after_quota(&self, error: Option<&ClientError>) {
+        if error.and_then(ClientError::rejection_code) == Some("quota") {
+            self.supply.client().shared().slots.pause();
+        }
     }
 
     /// Updates the reserve, and logs the first time that each cause limits it.
@@ -188,6 +208,7 @@ impl Refill {
             Err(ClientError::Refused { .. }) if supply.version() != version => return Ok(None),
             // The next range is due immediately, and shows whether the cause lasts.
             Err(error @ ClientError::Refused { .. }) if top_up.is_some() => {
+                self.pause_after_quota(Some(&error));
                 self.update_reserve(Some(&error), Reserve::record_rejection);
                 return Ok(None);
             }
@@ -202,6 +223,9 @@ impl Refill {
             }
         };
         telemetry::record_lease(supply.sequence(), grant.count(), started.elapsed());
+        if mem::take(&mut self.has_logged_outage) {
+            telemetry::log_end_of_outage(supply.sequence());
+        }
         if self.failures.take().is_some() {
             self.sizer
                 .restart_measurement(Instant::now(), supply.used());
@@ -302,6 +326,8 @@ impl Refill {
             Some(rate) if count <= rate => return count.div_ceil(CONTENDED_DIVISOR),
             // One second's quota keeps each wait well within the default deadline.
             Some(rate) => rate,
+            // The request limit has rejected it, which a smaller lease would exceed too.
+            None if urgency == Urgency::Optional && facts.lease_max.is_none() => return 0,
             None => {
                 let reported = as_count(facts.lease_max).filter(|max_count| *max_count < count);
                 reported.unwrap_or(count / 2)
@@ -364,6 +390,14 @@ impl Refill {
                 let is_due = waiter.until <= Instant::now();
                 is_due.then(|| Err(with_cause(error.clone(), &self.supply, waiter)))
             });
+            // Callers notice nothing while the reserve lasts.
+            if has_reserve
+                && self.supply.remaining() > 0
+                && !mem::replace(&mut self.has_logged_outage, true)
+            {
+                let time_left = self.supply.stock().remaining_time();
+                telemetry::warn_of_outage(self.supply.sequence(), time_left, &error);
+            }
             self.failures = Some(Failures {
                 last: error,
                 count: failed_before + 1,
@@ -397,6 +431,24 @@ impl Refill {
             NextStep::Retry
         }
     }
+}
+
+/// Waits for one of the client's slots while only the reserve needs a refill. Returns `None` as soon
+/// as callers need one.
+async fn wait_for_slot(supply: &Supply) -> Option<SemaphorePermit<'_>> {
+    let mut slot = pin!(supply.client().shared().slots.acquire());
+    while supply.stock().is_above_lead() {
+        // Callers wake this task only while no refill is claimed.
+        supply.finish_refill();
+        if !supply.stock().is_above_lead() {
+            break;
+        }
+        tokio::select! {
+            slot = &mut slot => return slot,
+            () = supply.wait_for_demand() => {}
+        }
+    }
+    None
 }
 
 /// Runs `work`, and meanwhile fails each waiter whose deadline passes.

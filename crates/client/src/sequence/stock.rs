@@ -130,7 +130,7 @@ impl Stock {
         let until_check = state
             .reserve
             .check(now, state.supplied.saturating_sub(left));
-        let threshold = state.reserve.target().saturating_add(state.lead.into());
+        let threshold = state.reserve.threshold().saturating_add(state.lead.into());
         let is_last = state.queue.len() == 1;
         let Some(range) = state.queue.front_mut() else {
             return;
@@ -188,21 +188,27 @@ impl Stock {
         if self.buffer.is_closed() {
             return None;
         }
-        let left = self.remaining();
-        let lead = u64::from(state.lead);
-        // An empty buffer is always low, which covers the callers that wait.
-        let is_low = if state.queue.is_empty() {
-            self.buffer.is_low()
-        } else {
-            left <= lead
-        };
-        if is_low {
+        if self.is_low(&state) {
             return Some(Need::Range);
         }
         if !state.reserve.exceeds_lead() {
             return None;
         }
-        state.reserve.need(left, lead)
+        state.reserve.need(self.remaining(), state.lead.into())
+    }
+
+    /// Returns whether only the reserve can need a refill, because more than the lead is left.
+    pub(super) fn is_above_lead(&self) -> bool {
+        let state = self.state();
+        state.reserve.exceeds_lead() && !self.is_low(&state)
+    }
+
+    fn is_low(&self, state: &State) -> bool {
+        // An empty buffer is always low, which covers the callers that wait.
+        if state.queue.is_empty() {
+            return self.buffer.is_low();
+        }
+        self.remaining() <= u64::from(state.lead)
     }
 
     /// Runs `work` on the reserve, with the number of unused ids.

@@ -73,6 +73,26 @@ pub(super) fn record_remaining_time(sequence: &SequenceName, time: Duration) {
     );
 }
 
+/// Warns that refills fail, which the reserve hides from callers for about `time_left`.
+pub(super) fn warn_of_outage(
+    sequence: &SequenceName,
+    time_left: Option<Duration>,
+    error: &ClientError,
+) {
+    let time = time_left.map_or_else(
+        || "an unknown time".to_owned(),
+        |it| format!("about {} s", it.as_secs()),
+    );
+    tracing::warn!(
+        target: crate::LOG_TARGET,
+        "refills are failing, and the reserve of {sequence} covers {time}: {error}"
+    );
+}
+
+pub(super) fn log_end_of_outage(sequence: &SequenceName) {
+    tracing::info!(target: crate::LOG_TARGET, "the refill of {sequence} works again");
+}
+
 /// Warns that the reserve has only `target` ids. `error` is that of the read or the top-up.
 pub(super) fn warn_of_shortfall(
     sequence: &SequenceName,

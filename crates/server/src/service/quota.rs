@@ -125,13 +125,18 @@ impl Quota {
     }
 
     /// Charges one request. Fails without charging if it exceeds the rate.
-    pub(super) fn charge_request(&self) -> Result<(), QuotaError> {
+    pub(super) fn charge_request(&self, urgency: Urgency) -> Result<(), QuotaError> {
         let Some(limit) = self.limits.requests_per_second else {
             return Ok(());
         };
-        let result =
-            self.requests
-                .try_acquire(1, limit.into(), REQUESTS_BURST, self.created.elapsed());
+        let burst = match urgency {
+            Urgency::Needed => REQUESTS_BURST,
+            // With a limit of 1, half of the burst would allow no request.
+            Urgency::Optional => (REQUESTS_BURST / 2).max(REQUESTS_BURST / limit.get()),
+        };
+        let result = self
+            .requests
+            .try_acquire(1, limit.into(), burst, self.created.elapsed());
         result.map_err(|wait| QuotaError::Requests { limit, wait })
     }
 
@@ -276,7 +281,7 @@ impl Quotas {
                 .map(|part| part.count)
                 .peekable();
             if counts.peek().is_some() {
-                quota.charge_request()?;
+                quota.charge_request(urgency)?;
                 quota.charge_ids(counts, urgency)?;
             }
         }
@@ -346,15 +351,17 @@ mod tests {
 
         let mut served = 0;
         for _ in 0..100 {
-            served += (0..3).filter(|_| quota.charge_request().is_ok()).count();
+            served += (0..3)
+                .filter(|_| quota.charge_request(Urgency::Needed).is_ok())
+                .count();
             tokio::time::advance(Duration::from_millis(100)).await;
         }
 
         // 10 s at the steady rate, plus the initial burst.
         assert_eq!(served, 10 * 4 + 3);
         let refused = quota
-            .charge_request()
-            .and_then(|()| quota.charge_request())
+            .charge_request(Urgency::Needed)
+            .and_then(|()| quota.charge_request(Urgency::Needed))
             .unwrap_err();
         assert_eq!(
             refused.to_string(),
@@ -362,10 +369,24 @@ mod tests {
         );
         tokio::time::advance(refused.wait().unwrap()).await;
         assert_eq!(
-            quota.charge_request(),
+            quota.charge_request(Urgency::Needed),
             Ok(()),
             "a rate limit error must include a delay"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn optional_requests_leave_half_of_the_burst_but_get_at_least_one() {
+        let served = |quota: &Quota, urgency| {
+            (0..20)
+                .filter(|_| quota.charge_request(urgency).is_ok())
+                .count()
+        };
+        let ten = quota(Some(10), None, None);
+
+        assert_eq!(served(&ten, Urgency::Optional), 5);
+        assert_eq!(served(&ten, Urgency::Needed), 5);
+        assert_eq!(served(&quota(Some(1), None, None), Urgency::Optional), 1);
     }
 
     #[tokio::test(start_paused = true)]
@@ -414,7 +435,7 @@ mod tests {
             quota.charge_ids([RangeCount::constant(count)].into_iter(), Urgency::Needed)
         };
         for _ in 0..10_000 {
-            assert_eq!(unlimited.charge_request(), Ok(()));
+            assert_eq!(unlimited.charge_request(Urgency::Needed), Ok(()));
             assert_eq!(lease(&unlimited, u32::MAX), Ok(()));
             assert_eq!(lease(&only_leases, 10), Ok(()));
         }

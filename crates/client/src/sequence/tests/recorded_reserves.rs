@@ -30,7 +30,7 @@ fn replay(reserve: &mut Reserve, begin: Instant, event: &str, inputs: &[u64]) ->
     match (event, inputs) {
         ("check", &[time, used]) => {
             let step = reserve.check(begin + Duration::from_micros(time), used);
-            let is_read_due = reserve.need(u64::MAX, 0) == Some(Need::Read);
+            let is_read_due = reserve.is_read_due();
             return format!("{} {}", used + step, u8::from(is_read_due));
         }
         ("plan", &[left, lead]) => return plan(reserve, left, lead),

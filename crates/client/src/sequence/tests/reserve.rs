@@ -59,6 +59,25 @@ async fn reserve_returns_after_an_outage_without_a_call() {
 }
 
 #[tokio::test]
+async fn caller_gets_a_range_while_the_reserve_waits_for_a_slot() {
+    let (_cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
+    let (photos, _) = with_reserve(&client).await;
+    let stock = photos.own_handle().unwrap().supply.stock();
+    let target = stock.with_reserve(|reserve, _| reserve.target());
+    let mut held = Vec::new();
+    for _ in 0..4 {
+        held.push(client.shared().slots.acquire().await);
+    }
+
+    while photos.try_next_id().is_some() {}
+    photos.next_id().await.unwrap();
+    assert!(photos.remaining() < target);
+
+    drop(held);
+    wait_until("the reserve is back", || photos.remaining() >= target).await;
+}
+
+#[tokio::test]
 async fn discard_and_close_return_the_whole_reserve() {
     for is_closed in [false, true] {
         let (_cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;

@@ -174,15 +174,18 @@ where
     }
 }
 
+pub(super) fn urgency_of(headers: &HeaderMap) -> Urgency {
+    match headers.get(OPTIONAL_HEADER) {
+        Some(value) if value == "true" => Urgency::Optional,
+        _ => Urgency::Needed,
+    }
+}
+
 impl<Q, B> WriteRequest<Q, B> {
     /// Returns the context in which to call the service.
     pub(super) fn context(&self) -> RequestContext<'_> {
-        let urgency = match self.headers.get(OPTIONAL_HEADER) {
-            Some(value) if value == "true" => Urgency::Optional,
-            _ => Urgency::Needed,
-        };
         RequestContext {
-            urgency,
+            urgency: urgency_of(&self.headers),
             abandoned: self.disconnect.as_ref().map(|Disconnect(token)| token),
             peer: self.peer,
             request_id: RequestId::text_in(&self.headers),

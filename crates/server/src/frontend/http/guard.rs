@@ -17,6 +17,7 @@ use smol_str::SmolStr;
 
 use super::Api;
 use super::error::ApiError;
+use super::extract::urgency_of;
 use super::middleware::audit::AuditNotes;
 use crate::frontend::net::connections::ConnectionPermit;
 use crate::service::{Permission, ServiceError};
@@ -92,7 +93,11 @@ where
         let token = bearer(request.headers()).map(TokenHash::of);
         let permit = request.extensions().get::<Arc<ConnectionPermit>>();
         let slot = permit.map(|permit| permit.slot());
-        let caller = match api.handle().authenticate(token, self.permission, slot) {
+        let urgency = urgency_of(request.headers());
+        let caller = match api
+            .handle()
+            .authenticate_with(token, self.permission, slot, urgency)
+        {
             Ok(caller) => caller,
             Err(error) => {
                 let error = authentication_error(error, request.headers());

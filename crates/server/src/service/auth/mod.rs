@@ -260,6 +260,17 @@ impl ServiceHandle {
         permission: Permission,
         slot: Option<&ConnectionSlot>,
     ) -> Result<Caller, ServiceError> {
+        self.authenticate_with(token, permission, slot, Urgency::Needed)
+    }
+
+    /// Like [`Self::authenticate`], for a request that may be optional.
+    pub(crate) fn authenticate_with(
+        &self,
+        token: Option<TokenHash>,
+        permission: Permission,
+        slot: Option<&ConnectionSlot>,
+        urgency: Urgency,
+    ) -> Result<Caller, ServiceError> {
         let authenticator = &self.authenticator;
         let requires_token = authenticator.admin.is_some() || self.has_had_tokens()?;
         if !requires_token {
@@ -279,7 +290,7 @@ impl ServiceHandle {
         if let Some(slot) = slot {
             slot.charge(credential.quota())?;
         }
-        credential.quota().charge_request()?;
+        credential.quota().charge_request(urgency)?;
         Ok(Caller {
             credential: Some(credential),
             confirmed_until: None,
