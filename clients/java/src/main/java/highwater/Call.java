@@ -74,7 +74,7 @@ final class Call {
             return request.isWrite() && !endsEarlyOn.test(reply.body()) ? Phase.WAITING : Phase.ENDING;
         }
         // Another attempt may have used the quota, and then a retry with the same key returns its ids.
-        if (result.hasOthersInFlight() || unknown != null) {
+        if (request.isWrite() && (result.hasOthersInFlight() || unknown != null)) {
             return Phase.SENDING;
         }
         if (yieldsTo.test(reply.body(), result.earlierFailures())) {

@@ -25,6 +25,7 @@ public final class HighwaterClient implements AutoCloseable {
     /** The default reserve in nanoseconds, or 0. */
     private final long reserve;
     private final Executor refillThreads;
+    private final Slots slots;
     private final Nodes nodes;
     private final Sender sender;
     private final Fence fence;
@@ -44,6 +45,7 @@ public final class HighwaterClient implements AutoCloseable {
                 : Arguments.reserveVariable(builder.environment.getOrDefault("HIGHWATER_RESERVE", ""));
         clock = builder.clock;
         refillThreads = builder.refillThreads;
+        slots = new Slots(refillThreads, builder.slotTimer);
         String url = builder.environment.getOrDefault("HIGHWATER_URL", "http://127.0.0.1:7101");
         nodes = new Nodes(builder.urls == null ? List.of(url) : builder.urls);
         boolean hasToken = builder.token != null || builder.tokenFile != null;
@@ -165,6 +167,7 @@ public final class HighwaterClient implements AutoCloseable {
     @Override
     public synchronized void close() {
         handles.values().forEach(Sequence::close);
+        slots.close();
         sender.close();
     }
 
@@ -204,7 +207,7 @@ public final class HighwaterClient implements AutoCloseable {
         // A limit on the age of ids overrides an inherited reserve.
         var kept = new Reserve(age.isLimited() ? 0 : outage);
         return handles.computeIfAbsent(Arguments.name(name), absent ->
-                new Sequence(this, new Supply(name, sizes, age, kept, leases, deadline, clock, refillThreads)));
+                new Sequence(this, new Supply(name, sizes, age, kept, leases, deadline, clock, refillThreads, slots)));
     }
 
     private Grant checkedLease(String name, int count, String key) {
@@ -238,6 +241,8 @@ public final class HighwaterClient implements AutoCloseable {
         LongSupplier clock = Background::nanos;
         /** Tests replace the threads, so that they can wait for a refill to end. */
         Executor refillThreads = Background.THREADS;
+        /** Tests replace the timer, so that they can end the pause of a slot. */
+        Slots.Timer slotTimer = Background::runAfter;
         /** Tests replace the hedge delay. */
         Timing timing = Timing.of(5_000);
         private final Map<String, String> environment;

@@ -25,7 +25,7 @@ final class Leases {
     private static final Pattern RATE = Pattern.compile("(\\d{1,18}) (?:values|ids) (?:a|per) second");
     private static final Pattern LEASE_MAX = Pattern.compile("at most (\\d{1,18})");
 
-    /** A top-up is sent as optional, and gives up if a rate quota allows its size but is used up. */
+    /** A top-up is sent as optional, and gives up if a rate quota is used up and a smaller lease would not help. */
     private enum Purpose { RANGE, TOP_UP }
 
     private final Caller caller;
@@ -70,10 +70,11 @@ final class Leases {
         return leaseAtMost(call, name, wanted, Purpose.TOP_UP, onLimit);
     }
 
-    /** Reads the facts that limit a sequence's reserve from one node, without a quorum. */
+    /** Reads the facts that limit a sequence's reserve from one node, without a quorum or a wait for a quota. */
     Reserve.Reading read(String name, long until, BooleanSupplier isAbandoned) {
-        var call = new Call(new Request("GET", path(name) + "?consistency=local", "", null), until);
+        var call = new Call(new Request("GET", path(name) + "?consistency=local", "", null, true), until);
         call.isAbandoned = isAbandoned;
+        yieldToQuotas(call);
         return caller.call(call,
                 reply -> new Reserve.Reading(reply.body().integer("remaining"), reply.body().has("time")));
     }
@@ -86,7 +87,7 @@ final class Leases {
                 allowShrinking(call, count);
             }
             if (purpose == Purpose.TOP_UP) {
-                call.yieldsTo = (problem, earlierFailures) -> rate(problem) > 0;
+                yieldToQuotas(call);
             }
             try {
                 return lease(call, name, count, false);
@@ -175,6 +176,11 @@ final class Leases {
                 rate(problem) > 0 && (rate(problem) < count || earlierFailures > 0);
     }
 
+    /** Makes an optional request end as soon as a quota rejects it. */
+    private static void yieldToQuotas(Call call) {
+        call.yieldsTo = (problem, earlierFailures) -> isRateQuota(problem);
+    }
+
     private static boolean isAboutCount(Json problem) {
         return Set.of("quota", "invalid_count", "exhausted").contains(problem.text("code"));
     }
@@ -188,14 +194,18 @@ final class Leases {
         if (!isAboutCount(problem)) {
             return 0;
         }
-        // The rest of the quota is left to the workers that need ids now.
-        if (purpose == Purpose.TOP_UP && count <= rate(problem)) {
+        // The rest of the quota is left to the workers that need ids now. No size fits a limit on requests.
+        if (purpose == Purpose.TOP_UP && isRateQuota(problem) && (rate(problem) == 0 || count <= rate(problem))) {
             return 0;
         }
         if (problem.text("code").equals("quota")) {
             return fitQuota(problem, count, onLimit);
         }
-        return fitSequence(failed.followUp(new Request("GET", path(name), "", null)), count, onLimit);
+        Call describe = failed.followUp(new Request("GET", path(name), "", null, purpose == Purpose.TOP_UP));
+        if (purpose == Purpose.TOP_UP) {
+            yieldToQuotas(describe);
+        }
+        return fitSequence(describe, count, onLimit);
     }
 
     /** Returns the count to request after the sequence rejected {@code count}, or 0 if it is exhausted. */
@@ -228,8 +238,12 @@ final class Leases {
 
     /** Returns the ids per second of a rate quota, or 0 for any other error. */
     private static long rate(Json problem) {
-        boolean isRate = problem.text("code").equals("quota") && problem.isTrue("retryable");
-        return isRate ? limit(problem, "ids_per_second", RATE) : 0;
+        return isRateQuota(problem) ? limit(problem, "ids_per_second", RATE) : 0;
+    }
+
+    /** Returns whether a limit on the ids or the requests per second caused the error. */
+    private static boolean isRateQuota(Json problem) {
+        return problem.text("code").equals("quota") && problem.isTrue("retryable");
     }
 
     private static long limit(Json problem, String field, Pattern inText) {

@@ -22,8 +22,14 @@ final class Reserve {
     private static final int CHECK_DIVISOR = 8;
     /** The allowance for a rate that varies. */
     private static final double MARGIN = 1.1;
-    /** The target is at most this fraction of the remaining ids, so that restarts cannot exhaust a small key. */
+    /** The target is at most this fraction of the remaining ids, so that a restore's advance covers many handles. */
     private static final BigInteger REMAINING_DIVISOR = BigInteger.valueOf(10_000);
+    /** A target above this fraction of the remaining ids must grow with use, or each short job would waste it. */
+    private static final BigInteger FREE_DIVISOR = BigInteger.valueOf(1_000_000);
+    /** Such a target is at most this multiple of the ids that the handle has used. */
+    private static final int USED_FACTOR = 4;
+    /** The limits of a sequence rarely change, so a reading is reused for this long. */
+    private static final long READING_DURATION = 3_600_000_000_000L;
     /**
      * After this many top-ups in one measurement, the target falls to the ids left.
      * Test: {@code smallMaxLeaseLimitsTheTopUpsAndWarnsOnce}.
@@ -38,11 +44,17 @@ final class Reserve {
         long targetMax() {
             return isTimeBased ? 0 : remaining.divide(REMAINING_DIVISOR).longValueExact();
         }
+
+        /** Returns the largest target for a handle that has used this many ids. */
+        long targetMax(long used) {
+            long free = remaining.divide(FREE_DIVISOR).longValueExact();
+            return Math.min(targetMax(), Math.max(free, used * USED_FACTOR));
+        }
     }
 
     private enum Cause { TIME_BASED, FEW_REMAIN, SMALL_LEASES, REJECTED, UNREADABLE }
 
-    /** The start of a measurement, with the total of used ids at that time. */
+    /** The start or the end of a measurement, with the total of used ids at that time. */
     private record Mark(long time, long used) {}
 
     /** The length of the outage to cover, or 0 if the lead covers it. */
@@ -51,12 +63,17 @@ final class Reserve {
     private final List<String> warnings = new ArrayList<>();
     /** The start of the current measurement, or null. */
     private Mark start;
+    /** The end of the last measurement, or null. */
+    private Mark end;
+    private long checkedAt;
     /** The result of the last successful read, or null. */
     private Reading reading;
+    /** The end of the measurement that led to that read. */
+    private long readAt;
     /** The total of used ids at which the next check is due. */
     private long nextCheck;
     private boolean isReadDue;
-    /** The target that the last measured rate asks for. */
+    /** The ids that the last measured rate requires, before any limit. */
     private long wanted;
     private long target;
     private int topUps;
@@ -92,11 +109,16 @@ final class Reserve {
         }
         if (time - start.time >= MEASUREMENT_DURATION) {
             double idsPerSecond = (used - start.used) / seconds(time - start.time);
-            wanted = (long) Math.ceil(idsPerSecond * (seconds(duration) - seconds(LEAD_DURATION)) * MARGIN);
-            isReadDue = true;
+            double beyondLead = seconds(duration) - seconds(LEAD_DURATION);
+            // An outage can begin just before a batch, and then includes one more of them.
+            double pause = Math.min(seconds(time - checkedAt), beyondLead);
+            wanted = (long) Math.ceil(idsPerSecond * (beyondLead + pause) * MARGIN);
+            isReadDue = reading == null || time - readAt >= READING_DURATION;
             topUps = 0;
-            start = new Mark(time, used);
+            start = end = new Mark(time, used);
+            setTarget();
         }
+        checkedAt = time;
         nextCheck = used + Math.max((used - start.used) / CHECK_DIVISOR, 1);
     }
 
@@ -106,13 +128,13 @@ final class Reserve {
         if (left <= lead) {
             return Refill.RANGE;
         }
+        if (left - lead > threshold()) {
+            return Refill.NONE;
+        }
         if (isReadDue) {
             return Refill.READ;
         }
-        if (left < target && mayTopUp) {
-            return Refill.TOP_UP;
-        }
-        return left <= target + lead ? Refill.RANGE : Refill.NONE;
+        return left < target && mayTopUp ? Refill.TOP_UP : Refill.RANGE;
     }
 
     /** Returns the size of a top-up, before the limits of the handle and the cluster. */
@@ -122,32 +144,24 @@ final class Reserve {
 
     /** Returns the number of ids that callers can take while {@link #plan} still returns no refill. */
     long idsBeforeRefill(long left, long lead) {
-        return isReadDue ? 0 : left - target - lead - 1;
+        return Math.max(left - lead - 1, 0) - threshold();
     }
 
     /** Sets the target from the measured rate and a read of the sequence. */
     void recordRead(Reading result) {
         reading = result;
+        readAt = end.time;
         isReadDue = false;
-        mayTopUp = true;
-        target = Math.min(wanted, result.targetMax());
-        if (result.isTimeBased) {
-            warn(Cause.TIME_BASED, ": a time-based sequence has no reserve, because its ids would carry an old time;"
-                    + " set a minimum range size to cover an outage");
-        } else {
-            warn(Cause.FEW_REMAIN, " to " + target + " ids, which is 0.01% of those that remain;"
-                    + " raise the sequence's max_value if its key allows that");
-        }
+        setTarget();
     }
 
     /** Sets the target from the measured rate and the previous read. Without one, no target is known to be safe. */
     void recordFailedRead(String error) {
-        if (reading != null) {
-            recordRead(reading);
-            return;
-        }
         isReadDue = false;
-        warn(Cause.UNREADABLE, ", because the sequence cannot be read: " + error);
+        setTarget();
+        if (reading == null) {
+            warn(Cause.UNREADABLE, ", because the sequence cannot be read: " + error);
+        }
     }
 
     /** Counts a granted top-up. {@code left} includes its ids. */
@@ -159,7 +173,7 @@ final class Reserve {
         }
     }
 
-    /** Lowers the target to the ids left until the next read, because the cluster rejected a top-up. */
+    /** Lowers the target to the ids left until the measurement ends, because the cluster rejected a top-up. */
     void recordRejection(long left, String error) {
         endTopUps(left, Cause.REJECTED, "the cluster rejected a lease: " + error);
     }
@@ -170,13 +184,18 @@ final class Reserve {
         nextCheck = duration == 0 ? Long.MAX_VALUE : 0;
     }
 
-    /** Drops the measurement and the target. */
+    /** Drops the measurement and the target. It also drops the reading, because the sequence may have changed. */
     void reset() {
         dropMeasurement();
+        reading = null;
         isReadDue = false;
         wanted = 0;
         target = 0;
         topUps = 0;
+    }
+
+    boolean hasWarnings() {
+        return !warnings.isEmpty();
     }
 
     /** Returns the warnings since the last call. Each one continues "the reserve of NAME is limited". */
@@ -184,6 +203,27 @@ final class Reserve {
         List<String> taken = List.copyOf(warnings);
         warnings.clear();
         return taken;
+    }
+
+    /** Returns the ids beyond the lead at which a refill is due. A buffer that has the wanted ids needs no read. */
+    private long threshold() {
+        return isReadDue ? wanted : target;
+    }
+
+    private void setTarget() {
+        mayTopUp = true;
+        target = reading == null ? 0 : Math.min(wanted, reading.targetMax(end.used));
+        // A target that still grows with use needs no warning.
+        if (reading == null || target < reading.targetMax()) {
+            return;
+        }
+        if (reading.isTimeBased) {
+            warn(Cause.TIME_BASED, ": a time-based sequence has no reserve, because its ids would carry an old time;"
+                    + " set a minimum range size to cover an outage");
+        } else {
+            warn(Cause.FEW_REMAIN, " to " + target + " ids, which is 0.01% of those that remain;"
+                    + " raise the sequence's max_value if its key allows that");
+        }
     }
 
     private void endTopUps(long left, Cause cause, String reason) {

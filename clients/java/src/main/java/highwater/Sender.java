@@ -13,7 +13,7 @@ final class Sender {
 
     /**
      * A request of the HTTP API. The path may have a query, the body may be empty, and the key may be null. An optional
-     * request is a top-up, which must leave part of a rate quota to other leases.
+     * request serves a reserve, and must leave part of a rate quota to other requests.
      */
     record Request(String method, String path, String body, String key, boolean isOptional) {
         static final Request CLUSTER = new Request("GET", "/v1/cluster", "", null);

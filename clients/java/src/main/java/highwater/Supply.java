@@ -9,8 +9,10 @@ import highwater.HighwaterException.Refused;
 import highwater.HighwaterException.UnknownOutcome;
 import highwater.Reserve.Refill;
 import java.util.ArrayDeque;
-import java.util.ArrayList;
+import java.util.HashSet;
+import java.util.List;
 import java.util.Queue;
+import java.util.Set;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
 import java.util.concurrent.atomic.AtomicBoolean;
@@ -26,10 +28,11 @@ import java.util.function.LongSupplier;
  * While any caller waits, a refill is in flight. All state changes run in {@link #update}, which never blocks on I/O.
  *
  * <p>A refill is a range of the usual size, or a read or a top-up for the {@link Reserve}. The last two start only if
- * no caller waits, and a caller that arrives meanwhile gets a range afterwards.
+ * no caller waits, and a caller that arrives meanwhile gets a range afterwards. A refill that starts with more than the
+ * lead left needs one of the client's {@link Slots}.
  *
  * <p>A range is dropped only if it is too old for the first caller in the queue, so a batch keeps the ranges that were
- * leased for it. There are no timers: only a call or the end of a refill starts a refill.
+ * leased for it. Only a call, the end of a refill or a slot that the handle has waited for starts a refill.
  */
 final class Supply {
     private static final System.Logger LOG = System.getLogger("highwater");
@@ -63,6 +66,11 @@ final class Supply {
     /** The time in nanoseconds. */
     private final LongSupplier clock;
     private final Executor threads;
+    private final Slots slots;
+    /** The handle's entry in the queue for a slot. */
+    private final Runnable onSlot = this::receiveSlot;
+    /** The numbers of the refills that hold a slot. A replaced refill keeps its slot until it ends. */
+    private final Set<Long> refillsWithSlot = new HashSet<>();
     private final ReentrantLock lock = new ReentrantLock();
     private final Queue<Waiter> waiters = new ArrayDeque<>();
     private Sizer sizer;
@@ -74,6 +82,9 @@ final class Supply {
     /** The number of the current refill. Raising it abandons that refill. */
     private volatile long refills;
     private boolean isRefilling;
+    private boolean isWaitingForSlot;
+    /** Whether the handle holds a slot that no refill uses. {@link #update} releases such a slot when it ends. */
+    private boolean hasSpareSlot;
     /** The end of the pause after a failed refill, on {@link #clock}. */
     private long refillAfter;
     /** The error of the last refill, if it failed. */
@@ -88,7 +99,7 @@ final class Supply {
     private boolean closed;
 
     Supply(String name, Sizer.Bounds bounds, MaxAge maxAge, Reserve reserve, Leases leases, long deadline,
-            LongSupplier clock, Executor threads) {
+            LongSupplier clock, Executor threads, Slots slots) {
         this.name = name;
         this.bounds = bounds;
         this.maxAge = maxAge;
@@ -98,6 +109,7 @@ final class Supply {
         this.deadline = deadline;
         this.clock = clock;
         this.threads = threads;
+        this.slots = slots;
         this.sizer = new Sizer(bounds, maxAge);
     }
 
@@ -146,22 +158,46 @@ final class Supply {
 
     /** Changes the state under the lock. Afterwards, callers take ids without the lock until a decision is due. */
     private void update(Runnable change) {
+        List<String> warnings = null;
         lock.lock();
         try {
             buffer.unshare();
             change.run();
             if (waiters.isEmpty()) {
-                long beforeRefill = isRefilling ? Long.MAX_VALUE : reserve.idsBeforeRefill(buffer.size(), lead);
                 long beforeCheck = reserve.nextCheck() - buffer.used() - 1;
-                buffer.share(Math.min(beforeRefill, beforeCheck),
+                buffer.share(Math.min(idsBeforeRefill(), beforeCheck),
                         isRefilling ? Long.MAX_VALUE : newestSent + maxAge.refillAge());
             }
+            if (reserve.hasWarnings()) {
+                warnings = reserve.takeWarnings();
+            }
         } finally {
+            boolean releasesSlot = hasSpareSlot;
+            hasSpareSlot = false;
             lock.unlock();
+            if (releasesSlot) {
+                slots.release();
+            }
+        }
+        if (warnings != null) {
+            for (String warning : warnings) {
+                LOG.log(System.Logger.Level.WARNING, () -> "the reserve of " + name + " is limited" + warning);
+            }
         }
     }
 
+    private long idsBeforeRefill() {
+        if (isRefilling) {
+            return Long.MAX_VALUE;
+        }
+        return isWaitingForSlot ? buffer.size() - lead - 1 : reserve.idsBeforeRefill(buffer.size(), lead);
+    }
+
     private void reset() {
+        if (isWaitingForSlot) {
+            isWaitingForSlot = false;
+            slots.leaveQueue(onSlot);
+        }
         buffer.clear();
         reserve.reset();
         refills++;
@@ -206,6 +242,10 @@ final class Supply {
             report();
             return;
         }
+        boolean needsSlot = reserve.duration > 0 && waiters.isEmpty() && buffer.size() > lead;
+        if (needsSlot && !acquireSlot()) {
+            return;
+        }
         long number = ++refills;
         refillSent = maxAge.now();
         Sizer current = sizer;
@@ -220,6 +260,30 @@ final class Supply {
             threads.execute(() -> leaseRange(number, count, until, current));
         }
         isRefilling = true;
+        if (needsSlot) {
+            hasSpareSlot = false;
+            refillsWithSlot.add(number);
+        }
+    }
+
+    /** Returns whether the handle has a spare slot. Otherwise the handle is in the queue for a slot. */
+    private boolean acquireSlot() {
+        if (!hasSpareSlot && !isWaitingForSlot) {
+            hasSpareSlot = slots.acquire(onSlot);
+            isWaitingForSlot = !hasSpareSlot;
+        }
+        return hasSpareSlot;
+    }
+
+    private void receiveSlot() {
+        update(() -> {
+            hasSpareSlot = true;
+            // A discard or a close may have cancelled the request.
+            if (isWaitingForSlot) {
+                isWaitingForSlot = false;
+                refillIfDue();
+            }
+        });
     }
 
     private int nextRangeSize() {
@@ -233,7 +297,7 @@ final class Supply {
         try {
             Grant grant = leases.refill(name, count, until, () -> number != refills, limits::limit,
                     reply -> update(() -> noteErrorResponse(number, reply)));
-            finish(number, () -> receiveRange(number, grant));
+            finish(number, null, () -> receiveRange(number, grant));
         } catch (RuntimeException | Error error) {
             failLease(number, error);
         }
@@ -242,9 +306,9 @@ final class Supply {
     private void topUp(long number, int count, long until, Sizer limits) {
         try {
             Grant grant = leases.topUp(name, count, until, () -> number != refills, limits::limit);
-            finish(number, () -> receiveTopUp(number, grant));
+            finish(number, null, () -> receiveTopUp(number, grant));
         } catch (Refused rejection) {
-            finish(number, () -> reserve.recordRejection(buffer.size(), rejection.getMessage()));
+            finish(number, rejection, () -> reserve.recordRejection(buffer.size(), rejection.getMessage()));
         } catch (RuntimeException | Error error) {
             failLease(number, error);
         }
@@ -253,25 +317,27 @@ final class Supply {
     private void read(long number, long until) {
         try {
             Reserve.Reading reading = leases.read(name, until, () -> number != refills);
-            finishRead(number, () -> reserve.recordRead(reading));
+            finish(number, null, () -> reserve.recordRead(reading));
+        } catch (Refused rejection) {
+            finish(number, rejection, () -> reserve.recordFailedRead(rejection.getMessage()));
         } catch (RuntimeException | Error error) {
             String reason = error instanceof HighwaterException ? error.getMessage() : error.toString();
-            finishRead(number, () -> reserve.recordFailedRead(reason));
+            finish(number, null, () -> reserve.recordFailedRead(reason));
         }
     }
 
-    private void finishRead(long number, Runnable setTarget) {
-        finish(number, () -> {
-            setTarget.run();
-            // If calls are rare, each one ends a measurement and starts a read, so none would start a lease.
-            refillIfDue();
-        });
-    }
-
-    /** Applies the result of a refill that has not failed, unless it was replaced, and continues with the callers. */
-    private void finish(long number, Runnable applyResult) {
-        var warnings = new ArrayList<String>();
+    /**
+     * Applies the result of a refill, unless it was replaced, and continues with the callers and the reserve.
+     * {@code rejection} is that of a read or a top-up, or null.
+     */
+    private void finish(long number, Refused rejection, Runnable applyResult) {
         update(() -> {
+            // The handle's next refill may reuse the slot, so that its top-up comes before another handle's read.
+            hasSpareSlot = refillsWithSlot.remove(number);
+            if (hasSpareSlot && rejection != null && rejection.isRefusal("quota")) {
+                slots.releaseAfterPause();
+                hasSpareSlot = false;
+            }
             if (number != refills) {
                 return;
             }
@@ -282,15 +348,12 @@ final class Supply {
                 return;
             }
             applyResult.run();
-            warnings.addAll(reserve.takeWarnings());
-            if (!waiters.isEmpty()) {
+            // If each call leaves the buffer low, calls would start only ranges, and never build the reserve.
+            if (!waiters.isEmpty() || (reserve.duration > 0 && rejection == null)) {
                 serve(waiter -> null);
                 refillIfDue();
             }
         });
-        for (String warning : warnings) {
-            LOG.log(System.Logger.Level.WARNING, () -> "the reserve of " + name + " is limited" + warning);
-        }
     }
 
     private void failLease(long number, Throwable error) {
@@ -299,6 +362,7 @@ final class Supply {
                 : new UnknownOutcome("the refill failed: " + error, null, error);
         var isUnnoticed = new AtomicBoolean();
         update(() -> {
+            hasSpareSlot = refillsWithSlot.remove(number);
             // A waiting caller receives this error or the result of another refill.
             isUnnoticed.set(number == refills && waiters.isEmpty());
             fail(number, cause);

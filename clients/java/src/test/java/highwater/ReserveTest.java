@@ -1,5 +1,6 @@
 package highwater;
 
+import static org.junit.jupiter.api.Assertions.assertDoesNotThrow;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
@@ -10,6 +11,7 @@ import highwater.HighwaterException.Fenced;
 import highwater.HighwaterException.Unavailable;
 import highwater.Transport.Response;
 import java.time.Duration;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Queue;
@@ -34,14 +36,20 @@ class ReserveTest extends Support {
     private static final long RANGE_MAX = 200;
     /** The pause exceeds the deadline, so a call fails without waiting. */
     private static final Response DOWN = retryable("no_leader", 60);
+    private static final Response REQUEST_QUOTA = new Response(429, Map.of(),
+            "{\"code\":\"quota\",\"outcome\":\"not_applied\",\"retryable\":true}");
 
     private final FakeCluster cluster = new FakeCluster();
     private final AtomicLong millis = new AtomicLong();
     private final AtomicInteger clockReads = new AtomicInteger();
     private final Queue<Future<?>> refills = new ConcurrentLinkedQueue<>();
     private final Queue<Long> requested = new ConcurrentLinkedQueue<>();
-    /** The counts of the requests that have the header of a top-up. */
+    /** The counts of the requests that are optional. */
     private final Queue<Long> optional = new ConcurrentLinkedQueue<>();
+    /** The names of the sequences, in the order of their reads. */
+    private final Queue<String> readNames = new ConcurrentLinkedQueue<>();
+    /** The tasks that end the pauses of slots. */
+    private final Queue<Runnable> pauses = new ConcurrentLinkedQueue<>();
     private final List<String> warnings = new CopyOnWriteArrayList<>();
     private final Semaphore gate = new Semaphore(0);
     /** Returns the response to a request for a count, or null to let the cluster respond. */
@@ -65,6 +73,9 @@ class ReserveTest extends Support {
             if (method.equals("POST") || target.contains("?consistency=local&timeout=")) {
                 long count = method.equals("POST") ? Json.parse(body).saturated("count") : READ;
                 requested.add(count);
+                if (count == READ) {
+                    readNames.add(target.substring(Leases.path("").length(), target.indexOf('?')));
+                }
                 if ("true".equals(headers.get("highwater-optional"))) {
                     optional.add(count);
                 }
@@ -77,6 +88,10 @@ class ReserveTest extends Support {
             return millis.get() * 1_000_000;
         };
         builder.refillThreads = task -> refills.add(Background.THREADS.submit(task));
+        builder.slotTimer = (delay, task) -> {
+            pauses.add(task);
+            return () -> pauses.remove(task);
+        };
         client = open(builder.reserve(Duration.ofSeconds(HOUR)));
         photos = client.sequence("photos");
         afterTest(() -> gate.release(1_000));
@@ -127,6 +142,47 @@ class ReserveTest extends Support {
         interceptor = count -> null;
     }
 
+    private void runBatches(int period, int seconds) throws Exception {
+        for (int elapsed = 0; elapsed < seconds; elapsed += period) {
+            photos.nextIds(500);
+            awaitRefills();
+            millis.addAndGet(period * 1_000L);
+        }
+    }
+
+    /** Opens handles whose next call ends a measurement, after which a read is due. */
+    private List<Sequence> openTenants(int count) throws Exception {
+        var tenants = new ArrayList<Sequence>();
+        for (int number = 0; number < count; number++) {
+            client.createSequence("tenant" + number);
+            tenants.add(client.sequence("tenant" + number));
+            tenants.get(number).nextIds(10);
+        }
+        awaitRefills();
+        millis.addAndGet(20_000);
+        return tenants;
+    }
+
+    /** Opens handles until a quota has paused every slot, and {@code waiting} more handles are in the queue. */
+    private List<Sequence> pauseAllSlots(int waiting) throws Exception {
+        List<Sequence> tenants = openTenants(Slots.COUNT + waiting);
+        interceptor = count -> count == READ ? REQUEST_QUOTA : null;
+        for (Sequence tenant : tenants) {
+            tenant.nextIds(10);
+            awaitRefills();
+        }
+        interceptor = count -> null;
+        assertEquals(Slots.COUNT, reads());
+        requested.clear();
+        readNames.clear();
+        return tenants.subList(Slots.COUNT, tenants.size());
+    }
+
+    private void endOnePause() throws Exception {
+        pauses.remove().run();
+        awaitRefills();
+    }
+
     private long reads() {
         return requested.stream().filter(count -> count == READ).count();
     }
@@ -172,6 +228,144 @@ class ReserveTest extends Support {
         interceptor = count -> DOWN;
         runRarely(HOUR);
 
+        assertEquals(List.of(), warnings);
+    }
+
+    @Test
+    void reserveCoversBatchesAtPeriodsFrom1SecondTo5Minutes() throws Exception {
+        for (int period : new int[] {1, 2, 7, 14, 16, 20, 100, 280, 300}) {
+            interceptor = count -> null;
+            client.createSequence("every" + period);
+            photos = client.sequenceBuilder("every" + period).reserve(Duration.ofSeconds(900)).build();
+            runBatches(period, Math.max(30, 2 * period));
+
+            interceptor = count -> DOWN;
+            assertDoesNotThrow(() -> runBatches(period, 900), "period " + period);
+        }
+
+        assertEquals(List.of(), warnings);
+    }
+
+    @Test
+    void manyNamesShareTheSlotsAndAllBuildTheirReserve() throws Exception {
+        List<Sequence> tenants = openTenants(30);
+        interceptor = count -> {
+            if (count == READ) {
+                gate.acquireUninterruptibly();
+            }
+            return null;
+        };
+
+        tenants.forEach(tenant -> tenant.nextIds(10));
+        assertEquals(4, refills.size());
+        gate.release(tenants.size());
+        awaitRefills();
+
+        interceptor = count -> DOWN;
+        tenants.forEach(tenant -> tenant.nextIds(HOUR / 2));
+    }
+
+    @Test
+    void handlesGetASlotInTheOrderOfTheirRequests() throws Exception {
+        List<Sequence> waiting = pauseAllSlots(10);
+        waiting.get(0).nextId();
+
+        endOnePause();
+
+        assertEquals(waiting.stream().map(Sequence::name).toList(), List.copyOf(readNames));
+    }
+
+    @Test
+    void callersAndTheLeadNeedNoSlot() throws Exception {
+        Sequence waiting = pauseAllSlots(1).get(0);
+
+        for (int call = 0; call < 70; call++) {
+            waiting.nextId();
+        }
+        awaitRefills();
+        assertEquals(1, requested.size(), "the refill for the lead");
+
+        assertEquals(1_000, waiting.nextIds(1_000).length);
+        assertEquals(1_000, client.sequence("tenant0").nextIds(1_000).length);
+    }
+
+    @Test
+    void failedRefillsReleaseTheirSlots() throws Exception {
+        List<Sequence> tenants = openTenants(10);
+        interceptor = count -> count == READ ? null : DOWN;
+
+        tenants.forEach(tenant -> tenant.nextIds(10));
+        awaitRefills();
+
+        assertEquals(tenants.size(), topUps());
+    }
+
+    @Test
+    void discardedOrClosedHandleGivesUpItsTurn() throws Exception {
+        List<Sequence> waiting = pauseAllSlots(3);
+        waiting.get(0).discard();
+        waiting.get(1).close();
+
+        endOnePause();
+
+        assertEquals(List.of(waiting.get(2).name()), List.copyOf(readNames));
+        assertEquals(3, requested.size(), "the read, the top-up and the next range of the third handle");
+    }
+
+    @Test
+    void closingTheClientStopsThePauses() throws Exception {
+        pauseAllSlots(1);
+
+        client.close();
+
+        assertEquals(0, pauses.size());
+    }
+
+    @Test
+    void readThatAQuotaRejectsIsNotRetriedAndPausesItsSlot() throws Exception {
+        client.createSequence("photos");
+        runUntilHeld(Reserve.Refill.READ, REQUEST_QUOTA);
+
+        gate.release();
+        awaitRefills();
+
+        assertEquals(1, reads());
+        assertEquals(1, pauses.size());
+    }
+
+    @Test
+    void topUpThatARequestLimitRejectsIsNotRetriedAndPausesItsSlot() throws Exception {
+        client.createSequence("photos");
+        runUntilHeld(Reserve.Refill.TOP_UP, REQUEST_QUOTA);
+
+        gate.release();
+        awaitRefills();
+
+        assertEquals(1, topUps());
+        assertEquals(1, pauses.size());
+    }
+
+    @Test
+    void readingIsReusedForAnHour() throws Exception {
+        client.createSequence("photos");
+
+        run(HOUR);
+        assertEquals(1, reads());
+        run(60);
+
+        assertEquals(2, reads());
+    }
+
+    @Test
+    void reserveOfANarrowKeyGrowsWithUse() throws Exception {
+        client.createSequence("photos", SequenceSettings.defaults().withMaxValue(Integer.MAX_VALUE));
+
+        run(20);
+        assertEquals(Integer.MAX_VALUE / 1_000_000, unused(), RANGE_MAX);
+        run(HOUR / 3);
+
+        interceptor = count -> DOWN;
+        run(HOUR);
         assertEquals(List.of(), warnings);
     }
 
@@ -245,7 +439,7 @@ class ReserveTest extends Support {
     }
 
     @Test
-    void onlyATopUpIsOptionalAlsoAfterItShrinks() throws Exception {
+    void onlyReadsAndTopUpsAreOptionalAlsoAfterATopUpShrinks() throws Exception {
         client.createSequence("photos");
         var quota = new Response(429, Map.of(),
                 "{\"code\":\"quota\",\"outcome\":\"not_applied\",\"retryable\":true,\"ids_per_second\":1000}");
@@ -254,7 +448,8 @@ class ReserveTest extends Support {
         run(20);
 
         assertTrue(requested.contains(1_000L));
-        assertEquals(requested.stream().filter(count -> count > RANGE_MAX).toList(), List.copyOf(optional));
+        assertEquals(requested.stream().filter(count -> count == READ || count > RANGE_MAX).toList(),
+                List.copyOf(optional));
     }
 
     @Test
@@ -266,8 +461,8 @@ class ReserveTest extends Support {
 
         run(60);
 
-        // The first top-up shrinks once. Each later read allows one more attempt.
-        assertEquals(reads() + 1, topUps());
+        // The first top-up shrinks once. Each of the 2 later measurements allows one more attempt.
+        assertEquals(4, topUps());
         assertTrue(requested.contains(1_000L));
         assertOneWarning(" to \\d+ ids for now, because the cluster rejected a lease: .*quota.*");
     }
@@ -317,11 +512,12 @@ class ReserveTest extends Support {
     @Test
     void failedReadKeepsTheEarlierLimitSilently() throws Exception {
         client.createSequence("photos");
-        run(30);
+        run(HOUR);
         interceptor = count -> count == READ ? DOWN : null;
 
         run(120);
 
+        assertTrue(reads() > 1);
         assertEquals(RATE * HOUR * 1.1, unused(), RANGE_MAX);
         assertEquals(List.of(), warnings);
     }
@@ -337,6 +533,7 @@ class ReserveTest extends Support {
         run(16);
 
         assertEquals(2, topUps());
+        assertEquals(2, reads());
     }
 
     @Test
