@@ -33,6 +33,7 @@ import {
   settingsBody,
   trailingOptions,
 } from "./options.js";
+import { ReserveSlots } from "./reserve-slots.js";
 import { type Advanced, type Grant, type IdRange, type SequenceState, toAdvanced, toSequenceState } from "./results.js";
 import type { Call } from "./retry.js";
 import { Sequence } from "./sequence.js";
@@ -75,6 +76,7 @@ export class Client {
   readonly #fence: Fence;
   readonly #caller: Caller;
   readonly #leases: Leases;
+  readonly #slots = new ReserveSlots();
   readonly #handles = new Map<string, { readonly sequence: Sequence; readonly supply: Supply }>();
   readonly #calls = new Set<Promise<unknown>>();
   #closed = false;
@@ -119,7 +121,14 @@ export class Client {
       if (min === bounds.min && max === bounds.max) return open.sequence;
       throw new RangeError(`sequence ${name} is already open with ranges of ${min} to ${max} ids: close it first`);
     }
-    const supply = new Supply(checkName(name), bounds, this.#leases, this.#caller.deadlineMs, this.#onRefillError);
+    const supply = new Supply(
+      checkName(name),
+      bounds,
+      this.#leases,
+      this.#slots,
+      this.#caller.deadlineMs,
+      this.#onRefillError,
+    );
     const sequence = new Sequence(this, supply, () => this.#handles.delete(name));
     this.#handles.set(name, { sequence, supply });
     return sequence;
@@ -186,6 +195,7 @@ export class Client {
   /** Closes all handles, waits for calls in flight and disconnects. Returns the unused ids by sequence name. */
   async close(): Promise<Record<string, IdRange[]>> {
     this.#closed = true;
+    this.#slots.close();
     const closing = [...this.#handles].map(async ([name, { sequence }]) => [name, await sequence.close()] as const);
     const unused = Promise.all(closing);
     this.#calls.add(unused);

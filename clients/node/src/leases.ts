@@ -17,6 +17,9 @@ const ADVANCE_READ_SHARE = 0.1;
 /** The errors that a smaller lease may avoid. */
 const SIZE_CODES = new Set(["quota", "invalid_count", "exhausted"]);
 
+/** An optional read ends at the first rejection by a quota. */
+const OPTIONAL_READ = { isOptional: true, yieldsTo: ({ code }: Problem) => code === "quota" };
+
 export interface Refill {
   /** A top-up never waits for a rate quota, so that it does not compete with workers that need ids now. */
   readonly kind: "range" | "topUp";
@@ -55,15 +58,23 @@ export class Leases {
     this.#topology = topology;
   }
 
-  show(name: string, { until, signal, onProblem }: Limits): Promise<SequenceState> {
+  show(name: string, { until, signal, onProblem }: Limits, isOptional = false): Promise<SequenceState> {
     const parse = ({ body }: Success) => toSequenceState(body);
-    return this.#caller.call({ method: "GET", path: sequencePath(name), parse, signal, onProblem }, until);
+    const read = { method: "GET" as const, path: sequencePath(name), parse, signal, onProblem };
+    return this.#caller.call(isOptional ? { ...read, ...OPTIONAL_READ } : read, until);
   }
 
-  /** Reads a sequence from one node's own state, which may be stale. */
+  /** Reads a sequence for the reserve, from one node's own state, which may be stale. */
   showLocal(name: string, isAbandoned: () => boolean): Promise<SequenceState> {
     const parse = ({ body }: Success) => toSequenceState(body);
-    return this.#caller.call({ method: "GET", path: sequencePath(name), isLocal: true, parse, isAbandoned });
+    return this.#caller.call({
+      method: "GET",
+      path: sequencePath(name),
+      isLocal: true,
+      parse,
+      isAbandoned,
+      ...OPTIONAL_READ,
+    });
   }
 
   /** Returns whether a short local read shows a cached sequence whose mark has reached `to`. A mark never falls. */
@@ -147,7 +158,7 @@ export class Leases {
     let { count } = refill;
     const isOptional = refill.kind === "topUp";
     const yieldsTo = (problem: Problem, earlierFailures: number): boolean => {
-      if (isOptional && quotaRate(problem) !== undefined) return true;
+      if (isOptional && problem.code === "quota") return true;
       if (count === 1) return false;
       if (!problem.retryable) return SIZE_CODES.has(problem.code);
       // A smaller lease is better than a wait if this one exceeds a second's quota, or if others used the quota first.
@@ -169,7 +180,7 @@ export class Leases {
 
   /** Returns the count to request after the sequence rejected `count`, or 0 if it is exhausted. */
   async #fit(name: string, count: number, refill: Refill): Promise<number> {
-    const { maxLease, remaining, cache } = await this.show(name, refill);
+    const { maxLease, remaining, cache } = await this.show(name, refill, refill.kind === "topUp");
     if (maxLease < count) refill.onLimit(maxLease);
     const half = Math.floor(count / 2);
     // The last ids of a cached sequence are reserved, and do not count as remaining.
@@ -194,6 +205,8 @@ function quotaRate({ code, retryable, detail, ids_per_second }: Problem): number
 /** Returns the count to request after a quota rejected `count`, or 0 if the refill ends. */
 function fitQuota(problem: Problem, count: number, refill: Refill): number {
   const rate = quotaRate(problem);
+  // A smaller lease does not avoid a limit on requests.
+  if (refill.kind === "topUp" && rate === undefined && problem.retryable) return 0;
   if (rate !== undefined && count <= rate) return refill.kind === "topUp" ? 0 : Math.ceil(count / CONTENDED_DIVISOR);
   const reported = rate ?? problem.lease_max ?? Number(/at most (\d+)/.exec(String(problem.detail))?.[1]);
   const limit = reported > 0 && reported < count ? reported : Math.floor(count / 2);

@@ -10,8 +10,14 @@ const MEASUREMENT_MS = 15_000;
 const CHECK_DIVISOR = 8;
 /** The factor that covers a rate that varies. */
 const RATE_MARGIN = 1.1;
-/** The target is at most the remaining ids divided by this, so that restarts cannot exhaust a small key. */
+/** The target is at most the remaining ids divided by this, so that a restore's advance covers many reserves. */
 const REMAINING_DIVISOR = 10_000n;
+/** A target above the remaining ids divided by this must be earned by use, or each short job would waste it. */
+const FREE_DIVISOR = 1_000_000n;
+/** An earned target is at most this multiple of the ids that the handle has used. */
+const USED_FACTOR = 4;
+/** The limits of a sequence rarely change, so a reading is reused for this long. */
+const READING_AGE_MAX_MS = 3_600_000;
 /**
  * The most top-ups in one measurement. The target then falls to the ids left.
  * Test: "a small maxLease slows the reserve down, and warns once".
@@ -23,13 +29,18 @@ export type RefillKind = "range" | "read" | "topUp";
 /** What keeps the target below the ids that the rate asks for. */
 export type Cause = "timeBased" | "fewRemaining" | "smallLeases" | "rejected" | "unreadable";
 
-/** The highest target that the sequence allows. */
-interface Ceiling {
-  readonly count: number;
+/** The result of a successful read. */
+interface Reading {
+  /** The end of the measurement that led to the read. */
+  readonly time: number;
+  /** The highest target that the sequence allows, however many ids the handle uses. */
+  readonly limit: number;
   readonly cause: Cause;
+  /** The highest target that needs no use. */
+  readonly free: number;
 }
 
-const NEVER_READ: Ceiling = { count: 0, cause: "unreadable" };
+const NEVER_READ: Reading = { time: -Infinity, limit: 0, cause: "unreadable", free: 0 };
 
 export class Reserve {
   /** Whether the reserve is longer than the usual ranges cover. */
@@ -41,40 +52,55 @@ export class Reserve {
   isReadDue = false;
   /** The rate of the last measurement, if there was one. */
   idsPerSecond: number | undefined;
-  readonly #reserveMs: number;
+  /** The part of the reserve that the lead does not cover. */
+  readonly #beyondLeadMs: number;
+  /** The target that the measured rate requires, before any limit. */
+  #wanted = 0;
+  /** The ids beyond the lead at which a refill is due: the wanted ids while a read is due, and otherwise the target. */
+  #threshold = 0;
+  #checkedAt = 0;
+  /** The end of the last measurement, and the total number of ids used by then. */
+  #end = { time: 0, used: 0 };
   /** The start of the current measurement, and the total number of ids used by then. */
   #start: { readonly time: number; readonly used: number } | undefined;
   #topUps = 0;
   #mayTopUp = true;
-  #ceiling = NEVER_READ;
+  #reading = NEVER_READ;
 
   constructor(reserveMs: number) {
-    this.#reserveMs = reserveMs;
+    this.#beyondLeadMs = reserveMs - DEFAULT_RESERVE_MS;
     this.isEnabled = reserveMs > DEFAULT_RESERVE_MS;
     this.nextCheck = this.isEnabled ? 0 : Infinity;
   }
 
-  /** Begins, continues or ends a measurement. `used` ids were taken so far. */
-  check(time: number, used: number): void {
+  /** Begins, continues or ends a measurement. `used` ids were taken so far. Returns the cause of a known limit. */
+  check(time: number, used: number): Cause | undefined {
     this.#start ??= { time, used };
     const elapsedMs = time - this.#start.time;
+    let cause: Cause | undefined;
     if (elapsedMs >= MEASUREMENT_MS) {
       this.idsPerSecond = (used - this.#start.used) / (elapsedMs / 1_000);
-      this.isReadDue = true;
+      // An outage can begin just before a batch, and then includes one more of them.
+      const pauseMs = Math.min(time - this.#checkedAt, this.#beyondLeadMs);
+      this.#wanted = Math.ceil(this.idsPerSecond * ((this.#beyondLeadMs + pauseMs) / 1_000) * RATE_MARGIN);
       this.#topUps = 0;
-      this.#start = { time, used };
+      this.#start = this.#end = { time, used };
+      cause = this.#setTarget(time - this.#reading.time >= READING_AGE_MAX_MS);
     }
+    this.#checkedAt = time;
     this.nextCheck = used + Math.max(Math.floor((used - this.#start.used) / CHECK_DIVISOR), 1);
+    return cause;
   }
 
   /** Returns the refill to begin if no caller waits and `left` ids are buffered. */
   plan(left: number, lead: number): RefillKind | undefined {
     // Callers come before the reserve.
     if (left <= lead) return "range";
+    if (left > this.#threshold + lead) return undefined;
     if (this.isReadDue) return "read";
     if (left < this.target && this.#mayTopUp) return "topUp";
     // Ranges of the usual size keep the mark rising steadily.
-    return left <= this.target + lead ? "range" : undefined;
+    return "range";
   }
 
   /** Returns the size of a top-up, before any limit on leases. */
@@ -84,15 +110,18 @@ export class Reserve {
 
   /** Sets the target from a read of the sequence. Returns the cause if that limits it. */
   recordRead({ remaining, isTimeBased }: { remaining: bigint; isTimeBased: boolean }): Cause | undefined {
-    this.#ceiling = isTimeBased
-      ? { count: 0, cause: "timeBased" }
-      : { count: Number(remaining / REMAINING_DIVISOR), cause: "fewRemaining" };
-    return this.#setTarget();
+    this.#reading = {
+      time: this.#end.time,
+      limit: isTimeBased ? 0 : Number(remaining / REMAINING_DIVISOR),
+      cause: isTimeBased ? "timeBased" : "fewRemaining",
+      free: Number(remaining / FREE_DIVISOR),
+    };
+    return this.#setTarget(false);
   }
 
   /** Sets the target within the limit from the previous read. Returns the cause if that limits it. */
   recordFailedRead(): Cause | undefined {
-    return this.#setTarget();
+    return this.#setTarget(false);
   }
 
   /** Counts a granted top-up. `left` includes its ids. Returns the cause if the target falls. */
@@ -117,36 +146,48 @@ export class Reserve {
   discard(): void {
     this.skipMeasurement();
     this.target = 0;
+    this.#threshold = 0;
     this.isReadDue = false;
+    // The sequence may have been advanced or created again.
+    this.#reading = NEVER_READ;
     this.idsPerSecond = undefined;
     this.#topUps = 0;
   }
 
-  #setTarget(): Cause | undefined {
-    const seconds = (this.#reserveMs - DEFAULT_RESERVE_MS) / 1_000;
-    this.isReadDue = false;
+  /** Returns the cause if the sequence limits the target. A target that still grows with use has no cause. */
+  #setTarget(isReadDue: boolean): Cause | undefined {
+    const { limit, cause, free } = this.#reading;
+    this.target = Math.min(this.#wanted, limit, Math.max(free, this.#end.used * USED_FACTOR));
+    this.#threshold = isReadDue ? this.#wanted : this.target;
+    this.isReadDue = isReadDue;
     this.#mayTopUp = true;
-    this.target = Math.ceil((this.idsPerSecond ?? 0) * seconds * RATE_MARGIN);
-    return this.#lowerTarget(this.#ceiling.count, this.#ceiling.cause);
+    return !isReadDue && this.target === limit && limit < this.#wanted ? cause : undefined;
   }
 
-  /** Ends the top-ups until the next read. The lower target alone would not, because the next call leaves less. */
+  /** Ends the top-ups until the target is set again. A lower target alone would not, because the next call leaves less. */
   #endTopUps(left: number, cause: Cause): Cause | undefined {
     this.#mayTopUp = false;
-    return this.#lowerTarget(left, cause);
-  }
-
-  #lowerTarget(count: number, cause: Cause): Cause | undefined {
-    if (count >= this.target) return undefined;
-    this.target = count;
+    if (left >= this.target) return undefined;
+    this.target = left;
+    if (!this.isReadDue) this.#threshold = left;
     return cause;
   }
+}
+
+/** Returns the warning for the start of an outage. `seconds` is the time that `left` ids last, if the rate is known. */
+export function describeOutage(name: string, left: number, seconds: number | undefined, error: unknown): string {
+  const time = seconds === undefined ? "" : `, which last about ${Math.round(seconds)} s`;
+  return `cannot refill sequence ${name}; its reserve has ${left} ids left${time}: ${reasonOf(error)}`;
+}
+
+function reasonOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
 }
 
 /** Returns the warning for a reserve that `cause` limits to `target` ids. */
 export function describeLimit(name: string, cause: Cause, target: number, error: unknown): string {
   const limited = `the reserve of ${name} is limited`;
-  const reason = error instanceof Error ? error.message : String(error);
+  const reason = reasonOf(error);
   switch (cause) {
     case "timeBased":
       return (

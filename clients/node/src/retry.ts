@@ -166,8 +166,8 @@ export class RetryLoop<T> {
       this.#unknown = moreInformative(this.#unknown, failure);
       call.onUnknown?.();
     }
-    // Another attempt of this call may have caused a retryable error, for example by using the quota.
-    if (yields && !this.#unknown && this.#attempts.isIdle) throw this.#refuse(failure);
+    // Another attempt of this write may have caused a retryable error, for example by using the quota.
+    if (yields && (call.method === "GET" || (!this.#unknown && this.#attempts.isIdle))) throw this.#refuse(failure);
     this.#failure = moreInformative(this.#failure, failure);
     candidate.notBefore = Math.max(candidate.notBefore, now() + withJitter(backoff(failure, candidate.failures++)));
     this.#avoid(node);

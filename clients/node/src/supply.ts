@@ -2,7 +2,7 @@
 //
 // At most one refill is current. A discard replaces it, and the range of a replaced refill never enters the buffer.
 // While any caller waits, a refill is in flight. A refill is a range of the usual size, or one of the reserve's two
-// steps: a read of the sequence, or a top-up.
+// steps: a read of the sequence, or a top-up. A refill that only the reserve needs takes one of the client's slots.
 //
 // With `maxAgeMs`, only the first caller in line drops expired ranges. A later caller therefore cannot starve a batch
 // that needs several leases.
@@ -15,8 +15,9 @@ import { Closed, Fenced, HighwaterError, isTransient, Refused, RepeatedIds, Unav
 import { LastProblem } from "./last-problem.js";
 import type { Leases, Refill } from "./leases.js";
 import type { CallOptions, ClientOptions } from "./options.js";
-import { type Cause, describeLimit, type RefillKind, Reserve } from "./reserve.js";
-import type { IdRange } from "./results.js";
+import { type Cause, describeLimit, describeOutage, type RefillKind, Reserve } from "./reserve.js";
+import type { ReserveSlots } from "./reserve-slots.js";
+import type { IdRange, SequenceState } from "./results.js";
 import { type Bounds, Sizer, USABLE_AGE_FRACTION } from "./sizer.js";
 import { TIMEOUT_HINT } from "./transport.js";
 import { type Waiter, Waiters } from "./waiters.js";
@@ -31,6 +32,7 @@ export class Supply {
   readonly bounds: Bounds;
   readonly buffer = new IdBuffer();
   readonly #leases: Leases;
+  readonly #slots: ReserveSlots;
   readonly #deadlineMs: number;
   readonly #onError: ClientOptions["onRefillError"];
   readonly #waiters: Waiters;
@@ -59,13 +61,25 @@ export class Supply {
    * the cluster's mark, so a silent retry would soon pass the fence with ids that other workers hold.
    */
   #unreported: RepeatedIds | undefined;
+  /** Whether the handle waits for a slot. */
+  #isQueued = false;
+  /** Whether the start of an outage has been logged, and its end has not. */
+  #isInOutage = false;
   #closed = false;
 
-  constructor(name: string, bounds: Bounds, leases: Leases, deadlineMs: number, onError: ClientOptions["onRefillError"]) {
+  constructor(
+    name: string,
+    bounds: Bounds,
+    leases: Leases,
+    slots: ReserveSlots,
+    deadlineMs: number,
+    onError: ClientOptions["onRefillError"],
+  ) {
     this.name = name;
     this.bounds = bounds;
     this.#limitsAge = bounds.maxAgeMs !== Infinity;
     this.#leases = leases;
+    this.#slots = slots;
     this.#deadlineMs = deadlineMs;
     this.#onError = onError;
     this.#waiters = new Waiters(deadlineMs, {
@@ -97,14 +111,37 @@ export class Supply {
     if (kind !== undefined && !this.#sizer.isQuiet) this.#prefetch(kind);
   }
 
-  /** Measures the rate for the reserve after a call has taken its ids. Most calls read no clock. */
-  #measure(): void {
-    if (this.buffer.used >= this.#reserve.nextCheck) this.#reserve.check(uptime(), this.buffer.used);
+  /** Begins the refill that the reserve needs next. If each call leaves the buffer low, calls begin only ranges. */
+  #refillWithoutCall(): void {
+    const kind = this.#reserve.plan(this.buffer.size, this.#lead);
+    if (kind !== undefined && !this.#closed) this.#prefetch(kind);
   }
 
-  /** Begins a refill for later calls, unless one is in flight or has just failed. */
+  /** Runs when a slot is free for this handle. */
+  readonly #resume = (): void => {
+    this.#isQueued = false;
+    this.#refillWithoutCall();
+  };
+
+  #leaveQueue(): void {
+    this.#isQueued = false;
+    this.#slots.leaveQueue(this.#resume);
+  }
+
+  /** Measures the rate for the reserve after a call has taken its ids. Most calls read no clock. */
+  #measure(): void {
+    if (this.buffer.used >= this.#reserve.nextCheck) this.#warn(this.#reserve.check(uptime(), this.buffer.used));
+  }
+
+  /** Begins a refill for later calls, unless one is in flight or has just failed, or the handle must wait for a slot. */
   #prefetch(kind: RefillKind): void {
-    if (!this.#refill && this.bounds.maxAgeMs > 0 && uptime() >= this.#refillAfter) this.#beginRefill(kind);
+    if (this.#refill || this.bounds.maxAgeMs === 0) return;
+    const needsSlot = this.#reserve.isEnabled && this.buffer.size > this.#lead;
+    if ((needsSlot && this.#isQueued) || uptime() < this.#refillAfter) return;
+    if (!needsSlot || this.#unreported) this.#beginRefill();
+    else if (!this.#slots.acquire(this.#resume)) this.#isQueued = true;
+    else if (kind === "read") this.#read();
+    else this.#lease(kind, true);
   }
 
   /** Runs `take` for the call that `admit` has just declined, when it is its turn and the buffer has `count` ids. */
@@ -146,6 +183,7 @@ export class Supply {
     // Start small again, or frequent discards would double the range each time.
     this.#sizer = new Sizer(this.bounds);
     this.#reserve.discard();
+    this.#leaveQueue();
     this.forgetFailure();
     if (this.#waiters.first) this.#beginRefill();
     return unused;
@@ -154,6 +192,7 @@ export class Supply {
   /** Rejects the waiting callers and returns the unused ids, including those of a lease in flight. */
   async close(): Promise<IdRange[]> {
     this.#closed = true;
+    this.#leaveQueue();
     const error = this.#closedError();
     this.#settle(() => error);
     const release = keepAlive();
@@ -179,10 +218,10 @@ export class Supply {
     this.#settle(() => this.#takeUnreported() ?? error);
   }
 
-  #beginRefill(kind: RefillKind = "range"): void {
+  /** Begins a range that needs no slot. */
+  #beginRefill(): void {
     if (this.#unreported) return this.#report(this.#unreported);
-    if (kind === "read") return this.#read();
-    if (this.bounds.maxAgeMs > 0) return this.#lease(kind);
+    if (this.bounds.maxAgeMs > 0) return this.#lease("range");
     // A call cannot use an earlier lease, so let the calls of this turn queue up and share one.
     const refillsBefore = this.#refills;
     this.#refill = Promise.resolve().then(() => {
@@ -192,28 +231,41 @@ export class Supply {
     });
   }
 
-  /** Reads the sequence to set the reserve's target. A failure causes no pause, and reaches no caller. */
+  /** Reads the sequence in a slot, to set the reserve's target. A failure reaches no caller, and delays none. */
   #read(): void {
     const number = ++this.#refills;
     const isAbandoned = () => this.#closed || number !== this.#refills;
-    this.#refill = this.#leases.showLocal(this.name, isAbandoned).then(
-      ({ remaining, time }) => {
-        if (isAbandoned()) return;
-        this.#warn(this.#reserve.recordRead({ remaining, isTimeBased: time !== undefined }));
-        this.#endRead();
-      },
-      (error: unknown) => {
-        if (isAbandoned()) return;
-        this.#warn(this.#reserve.recordFailedRead(), error);
-        this.#endRead();
-      },
-    );
+    const succeed = ({ remaining, time }: SequenceState): void => {
+      if (isAbandoned()) return;
+      this.#warn(this.#reserve.recordRead({ remaining, isTimeBased: time !== undefined }));
+      this.#endWithoutIds();
+      this.#refillWithoutCall();
+    };
+    const fail = (error: unknown): void => {
+      if (isAbandoned()) return;
+      this.#warn(this.#reserve.recordFailedRead(), error);
+      this.#endWithoutIds();
+      if (!(error instanceof Refused)) this.#refillWithoutCall();
+    };
+    this.#refill = this.#endInSlot("read", this.#leases.showLocal(this.name, isAbandoned), succeed, fail);
   }
 
-  #endRead(): void {
-    this.#endWithoutIds();
-    // If calls are rare, each one ends a measurement and begins a read, so none would begin a lease.
-    this.refillIfLow();
+  /** Handles the result of a refill that has a slot, and releases the slot. */
+  #endInSlot<T>(
+    kind: RefillKind,
+    request: Promise<T>,
+    succeed: (result: T) => void,
+    fail: (error: unknown) => void,
+  ): Promise<void> {
+    return request.then(
+      (result) => this.#slots.release(() => succeed(result)),
+      (error: unknown) => {
+        const needsPause = kind !== "range" && error instanceof Refused && error.code === "quota";
+        if (!needsPause) return this.#slots.release(() => fail(error));
+        this.#slots.releaseAfterPause();
+        fail(error);
+      },
+    );
   }
 
   /** Ends a read or a rejected top-up, and leases a range for the callers that arrived during it. */
@@ -229,6 +281,25 @@ export class Supply {
     process.emitWarning(describeLimit(this.name, cause, this.#reserve.target, error), "HighwaterWarning");
   }
 
+  /** Logs the start of an outage once, because no caller notices it while the reserve has ids. */
+  #logOutage(error: unknown): void {
+    if (!this.#reserve.isEnabled || this.buffer.size === 0 || this.#isInOutage || this.#closed) return;
+    this.#isInOutage = true;
+    process.emitWarning(describeOutage(this.name, this.buffer.size, this.#bufferedSeconds(), error), "HighwaterWarning");
+  }
+
+  #logEndOfOutage(): void {
+    if (!this.#isInOutage || this.#closed) return;
+    this.#isInOutage = false;
+    process.emitWarning(`refills of sequence ${this.name} succeed again`, "HighwaterWarning");
+  }
+
+  /** Returns how long the buffered ids last, if the rate is known. */
+  #bufferedSeconds(): number | undefined {
+    const idsPerSecond = this.#reserve.idsPerSecond ?? this.#sizer.idsPerSecond;
+    return idsPerSecond ? this.buffer.size / idsPerSecond : undefined;
+  }
+
   #nextCount(kind: Refill["kind"], time: number): number {
     const { size } = this.buffer;
     if (kind === "topUp") return this.#sizer.cap(this.#reserve.topUpCount(size, this.#lead));
@@ -237,7 +308,7 @@ export class Supply {
     return this.#sizer.nextCount(time, used, this.#waiters.demand - size);
   }
 
-  #lease(kind: Refill["kind"]): void {
+  #lease(kind: Refill["kind"], hasSlot = false): void {
     const number = ++this.#refills;
     // Unlike the clock for deadlines, the uptime includes stalls of the event loop.
     const sent = uptime();
@@ -253,20 +324,19 @@ export class Supply {
       onProblem: (problem) => (isCurrent() ? this.#lastProblem.record(problem) : undefined),
       onLimit: (count) => sizer.limit(count),
     });
-    this.#refill = lease.then(
-      (grant) => (isCurrent() ? this.#receive(kind, grant, sent) : undefined),
-      (error: unknown) => {
-        if (error instanceof RepeatedIds) this.#unreported = error;
-        if (isCurrent()) {
-          if (kind === "topUp" && error instanceof Refused) this.#endRejectedTopUp(error);
-          else this.#fail(error);
-        } else if (error instanceof RepeatedIds) {
-          // A later refill may have passed the fence only because this one raised the mark.
-          this.buffer.drain();
-          this.#notify(error);
-        }
-      },
-    );
+    const succeed = (grant: IdRange) => (isCurrent() ? this.#receive(kind, grant, sent) : undefined);
+    const fail = (error: unknown): void => {
+      if (error instanceof RepeatedIds) this.#unreported = error;
+      if (isCurrent()) {
+        if (kind === "topUp" && error instanceof Refused) this.#endRejectedTopUp(error);
+        else this.#fail(error);
+      } else if (error instanceof RepeatedIds) {
+        // A later refill may have passed the fence only because this one raised the mark.
+        this.buffer.drain();
+        this.#notify(error);
+      }
+    };
+    this.#refill = hasSlot ? this.#endInSlot(kind, lease, succeed, fail) : lease.then(succeed, fail);
   }
 
   #receive(kind: Refill["kind"], range: IdRange, sent: number): void {
@@ -275,6 +345,7 @@ export class Supply {
     const hadWaiters = this.#waiters.first !== undefined;
     this.#refill = undefined;
     this.forgetFailure();
+    this.#logEndOfOutage();
     const expires = sent + this.bounds.maxAgeMs;
     const hasExpired = uptime() >= expires;
     if (hasExpired) this.#sizer.bursts.forget();
@@ -284,6 +355,7 @@ export class Supply {
     this.#renewAt = sent + this.bounds.maxAgeMs * USABLE_AGE_FRACTION;
     this.#settle(() => undefined);
     if (this.#waiters.first) this.#beginRefill();
+    else if (this.#reserve.isEnabled) this.#refillWithoutCall();
     // If this range expired in flight, a prefetched one probably would too.
     else if (hadWaiters && !hasExpired) this.refillIfLow();
   }
@@ -304,6 +376,7 @@ export class Supply {
     if (error instanceof Refused && error.code === "retired") this.buffer.drain();
     // The cluster is about to grant the reserve again, so the error must not wait until it is used.
     if (error instanceof RepeatedIds && this.#reserve.isEnabled) this.buffer.drain();
+    this.#logOutage(error);
     // A caller that arrived during this refill gets another one, because the error may predate its call.
     const receivesError = (waiter: Waiter) => waiter.refillsBefore < this.#refills || error instanceof Fenced;
     const { first } = this.#waiters;
@@ -319,9 +392,12 @@ export class Supply {
     const onError = this.#onError;
     if (!onError || this.#closed) return;
     if (!this.#waiters.first) this.buffer.dropExpired(uptime(), this.#refills);
-    const buffered = this.buffer.size;
-    const idsPerSecond = this.#reserve.idsPerSecond ?? this.#sizer.idsPerSecond;
-    const refill = { sequence: this.name, buffered, ...(idsPerSecond ? { bufferedSeconds: buffered / idsPerSecond } : {}) };
+    const bufferedSeconds = this.#bufferedSeconds();
+    const refill = {
+      sequence: this.name,
+      buffered: this.buffer.size,
+      ...(bufferedSeconds === undefined ? {} : { bufferedSeconds }),
+    };
     Promise.resolve()
       .then(() => onError(error as Error, refill))
       .catch((thrown: unknown) => process.emitWarning(`onRefillError failed: ${inspect(thrown)}`, "HighwaterWarning"));

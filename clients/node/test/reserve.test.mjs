@@ -61,6 +61,14 @@ function rejection(status, code, fields = {}) {
   return { status, headers: {}, text: JSON.stringify(problem) };
 }
 
+function forbidden() {
+  return rejection(403, "forbidden");
+}
+
+function requestLimit() {
+  return rejection(429, "quota", { retryable: true, detail: "the token may send at most 20 requests per second" });
+}
+
 function unreachable() {
   return { sent: false, cause: "injected fault", hint: "none" };
 }
@@ -74,11 +82,21 @@ function hang({ timeoutMs }) {
  * returns nothing, the fake cluster serves the request. Only a top-up has more than 1,000 ids.
  */
 async function open(t, options = { reserveMs: HOUR_MS }, settings = {}) {
-  const world = { state: new FakeState(), read: [], range: [], topUp: [], hooks: {}, warnings: [], errors: [] };
+  const world = {
+    state: new FakeState(),
+    read: [],
+    readNames: [],
+    range: [],
+    topUp: [],
+    hooks: {},
+    warnings: [],
+    errors: [],
+  };
   t.mock.method(process, "emitWarning", (message) => world.warnings.push(message));
   const send = async (request) => {
     const count = JSON.parse(request.body ?? "{}").count;
-    const isRead = request.url.includes("consistency=local") && request.url.includes("/photos?");
+    const isRead = request.url.includes("consistency=local") && request.url.includes("/sequences/");
+    if (isRead) world.readNames.push(new URL(request.url).pathname.split("/").at(-1));
     const kind = isRead ? "read" : count && (count > 1_000 ? "topUp" : "range");
     world[kind]?.push(count);
     return (await world.hooks[kind]?.({ ...request, count })) ?? world.state.handle(request);
@@ -93,6 +111,20 @@ async function open(t, options = { reserveMs: HOUR_MS }, settings = {}) {
   world.photos = world.client.sequence("photos", options);
   await world.photos.nextId();
   return world;
+}
+
+/** Opens more handles, and ends a measurement of each in order, so that each needs a read. */
+async function openMany({ client }, count) {
+  const handles = [];
+  for (let index = 0; index < count; index++) {
+    await client.createSequence(`tenant-${index}`);
+    handles.push(client.sequence(`tenant-${index}`, { reserveMs: HOUR_MS }));
+    await handles[index].nextId();
+  }
+  await pass(15_000);
+  for (const handle of handles) await handle.nextIds(2);
+  await pass(0);
+  return handles;
 }
 
 /** Works until a request of this kind is in flight. Returns a function that lets it proceed, or sets its response. */
@@ -150,9 +182,148 @@ for (const [name, fault] of [
     await work(world.photos, 8);
 
     assert.ok(total(world.photos.discard()) > 36_000);
-    assert.deepEqual(world.warnings, []);
+    assert.deepEqual(
+      world.warnings.filter((warning) => warning.startsWith(LIMITED)),
+      [],
+    );
   });
 }
+
+for (const periodMs of [1_000, 5_000, 20_000, 60_000, 300_000]) {
+  test(`a reserve of 15 minutes covers 15 minutes of batches at a period of ${periodMs / 1_000} s`, async (t) => {
+    const world = await open(t, { reserveMs: 900_000 });
+    const takeBatches = async (durationMs) => {
+      for (let elapsedMs = 0; elapsedMs <= durationMs; elapsedMs += periodMs) {
+        await pass(periodMs);
+        assert.equal((await world.photos.nextIds(500)).length, 500);
+      }
+      await pass(0);
+    };
+    await takeBatches(Math.max(40_000, periodMs));
+
+    world.hooks = { read: forbidden, range: forbidden, topUp: forbidden };
+    await takeBatches(900_000);
+  });
+}
+
+test("an outage is logged once with the time that is left, and so is its end", async (t) => {
+  const world = await open(t);
+  await work(world.photos, 30);
+
+  for (let outage = 0; outage < 2; outage++) {
+    world.hooks = { read: unreachable, range: unreachable, topUp: unreachable };
+    await work(world.photos, 90);
+    assert.ok(world.errors.length > 1);
+    assert.equal(world.warnings.length, 1);
+    const { buffered, error } = world.errors[0];
+    const left = `${buffered} ids left, which last about ${Math.round(buffered / 10)} s`;
+    world.hooks = {};
+    await work(world.photos, 30);
+
+    assert.deepEqual(world.warnings.splice(0), [
+      `cannot refill sequence photos; its reserve has ${left}: ${error.message}`,
+      "refills of sequence photos succeed again",
+    ]);
+    world.errors.length = 0;
+  }
+});
+
+test("without a reserve, a failed refill and the next success are not logged", async (t) => {
+  const world = await open(t, {});
+  world.hooks.range = forbidden;
+  await work(world.photos, 8.5);
+  world.hooks = {};
+  await work(world.photos, 5);
+
+  assert.deepEqual([world.errors.length, world.warnings], [1, []]);
+});
+
+test("many names share 4 slots in the order of their requests, and no caller waits for one", async (t) => {
+  const world = await open(t);
+  const releases = [];
+  world.hooks.read = () => new Promise((resolve) => releases.push(resolve));
+  const handles = await openMany(world, 50);
+  assert.equal(world.read.length, 4);
+
+  assert.equal((await handles[4].nextIds(500)).length, 500);
+  await handles[5].close();
+  handles[6].discard();
+  while (releases.length > 0) {
+    assert.ok(releases.length <= 4);
+    releases.shift()();
+    await pass(0);
+  }
+
+  const served = handles.filter((_, index) => index !== 5 && index !== 6);
+  assert.deepEqual(
+    world.readNames,
+    served.map(({ name }) => name),
+  );
+  assert.ok(served.every((handle) => total(handle.discard()) > 400));
+  assert.deepEqual(handles[6].discard(), []);
+});
+
+test("a read that a quota rejects is not retried, and pauses its slot but no caller", async (t) => {
+  const world = await open(t);
+  world.hooks.read = requestLimit;
+  const handles = await openMany(world, 10);
+
+  assert.equal((await handles[0].nextIds(500)).length, 500);
+  for (const reads of [4, 8, 10, 10, 10]) {
+    for (let step = 0; step < 9; step++) await pass(100);
+    assert.equal(world.read.length, reads);
+    await pass(100);
+  }
+
+  assert.deepEqual([world.readNames, world.errors], [handles.map(({ name }) => name), []]);
+});
+
+test("close ends the pauses of the slots, and no queued handle sends a request", async (t) => {
+  const world = await open(t);
+  world.hooks.read = requestLimit;
+  await openMany(world, 10);
+
+  await world.client.close();
+  await pass(1);
+
+  assert.deepEqual([timers.size, world.read.length], [0, 4]);
+});
+
+test("a top-up neither waits nor shrinks for a limit on requests", async (t) => {
+  const world = await open(t);
+  world.hooks.topUp = requestLimit;
+
+  await work(world.photos, 28);
+
+  assert.deepEqual([world.topUp.length, world.errors], [1, []]);
+});
+
+test("a reading is reused for 1 hour, unless a discard drops it", async (t) => {
+  const world = await open(t, { reserveMs: 900_000 });
+  const readsAfter = async (minutes) => {
+    for (let call = 0; call < minutes; call++) {
+      await pass(60_000);
+      await world.photos.nextIds(500);
+    }
+    await pass(0);
+    return world.read.length;
+  };
+
+  assert.deepEqual([await readsAfter(60), await readsAfter(2)], [1, 2]);
+  world.photos.discard();
+  assert.equal(await readsAfter(2), 3);
+});
+
+test("the reserve of a narrow key grows with use, without a warning", async (t) => {
+  const world = await open(t, { reserveMs: 900_000 }, { maxValue: 2 ** 31 - 1 });
+
+  await work(world.photos, 20);
+  assert.ok(world.topUp[0] < 2_500, String(world.topUp));
+  await work(world.photos, 280);
+
+  assert.ok(total(world.photos.discard()) > 9_000);
+  assert.deepEqual(world.warnings, []);
+});
 
 test("a steady run needs one top-up, keeps its range size and never warns", async (t) => {
   const world = await open(t, undefined, { maxValue: 2n ** 64n - 1n });
@@ -184,15 +355,17 @@ test("a handle whose every call ends a measurement gets its reserve", async (t) 
   assert.ok(total(photos.discard()) > 180);
 });
 
-test("a handle whose every call ends a measurement keeps its reserve while reads fail", async (t) => {
+test("a handle whose every call ends a measurement keeps its reserve while reads return invalid responses", async (t) => {
   const world = await open(t);
 
-  for (let call = 0; call < 100; call++) {
+  // The first reading lasts for 180 calls.
+  for (let call = 0; call < 300; call++) {
     await pass(20_000);
-    if (call === 1) world.hooks.read = () => rejection(403, "forbidden");
+    if (call === 1) world.hooks.read = () => ({ status: 200, headers: {}, text: "{}" });
     await world.photos.nextId();
   }
 
+  assert.ok(world.read.length > 10);
   assert.ok(total(world.photos.discard()) > 180);
 });
 
@@ -239,7 +412,7 @@ test("a top-up shrinks to a rate quota, never waits for it, and warns once", asy
   assert.match(world.warnings[0], /to \d+ ids for now, because the cluster rejected a lease: injected quota/);
 });
 
-test("only a top-up is optional, also after it shrinks", async (t) => {
+test("a read and a top-up are optional, also after the top-up shrinks, and a range is not", async (t) => {
   const world = await open(t, { reserveMs: HOUR_MS }, { maxLease: 2_000 });
   const seen = { read: new Set(), range: new Set(), topUp: new Set() };
   for (const kind in seen) world.hooks[kind] = ({ headers }) => void seen[kind].add(headers["highwater-optional"]);
@@ -247,7 +420,7 @@ test("only a top-up is optional, also after it shrinks", async (t) => {
   await work(world.photos, 20);
 
   assert.ok(world.topUp[0] > 2_000 && world.topUp[1] === 2_000);
-  assert.deepEqual(seen, { read: new Set([undefined]), range: new Set([undefined]), topUp: new Set(["true"]) });
+  assert.deepEqual(seen, { read: new Set(["true"]), range: new Set([undefined]), topUp: new Set(["true"]) });
 });
 
 test("after a rejected top-up, a range shows a lasting error", async (t) => {
