@@ -26,6 +26,7 @@ type Client struct {
 	onRefillError func(sequence string, err error)
 	fence         *fence
 	caller        *caller
+	slots         slots
 	// now is the clock for rates, limits and pauses, which tests replace. Ages use the real clock.
 	now func() time.Time
 	// stop ends the lifetime of all background work.
@@ -71,6 +72,7 @@ func newClient(config Config, newTransport func(Config) (transport, *Error)) (*C
 	if c.onRefillError == nil {
 		c.onRefillError = func(sequence string, err error) { log.Printf("cannot refill sequence %s: %v", sequence, err) }
 	}
+	c.slots.pause = sleep
 	s.lifetime, c.stop = context.WithCancel(context.Background())
 	c.fence = &fence{pinned: config.ClusterID, sequences: map[string]*list.Element{}}
 	t := &topology{timeout: c.timeout, nodes: nodes, sender: s, fence: c.fence, onMismatch: c.dropAll}

@@ -129,7 +129,7 @@ func (c *Client) shrinkUntilGranted(ctx context.Context, name string, count uint
 	rules.isOptional = kind == topUp
 	rules.yieldsTo = func(p *problem, earlierFailures int) bool {
 		// A top-up must not compete for a rate quota with workers that need ids now.
-		if kind == topUp && quotaRate(p) != 0 {
+		if kind == topUp && p.Code == "quota" {
 			return true
 		}
 		if count == 1 {
@@ -154,6 +154,9 @@ func (c *Client) shrinkUntilGranted(ctx context.Context, name string, count uint
 		switch {
 		case rate >= count && kind == topUp:
 			return Grant{}, limit, err
+		case rate == 0 && kind == topUp && err.Code == "quota" && err.problem.Retryable:
+			// A smaller lease does not avoid a limit on requests.
+			return Grant{}, limit, err
 		case rate >= count:
 			count = (count + contendedDivisor - 1) / contendedDivisor
 		case err.Code == "quota":
@@ -163,7 +166,7 @@ func (c *Client) shrinkUntilGranted(ctx context.Context, name string, count uint
 			count = below(count, rate)
 			limit = count
 		case err.Code == "invalid_count" || err.Code == "exhausted":
-			maxLease, remaining, showErr := c.headroom(ctx, name, count, rules.onProblem)
+			maxLease, remaining, showErr := c.headroom(ctx, name, count, rules)
 			if showErr != nil {
 				return Grant{}, limit, showErr
 			} else if remaining == 0 {
@@ -187,9 +190,9 @@ func below(count, reported uint64) uint64 {
 }
 
 // headroom returns a sequence's max_lease and its remaining ids, after it rejected count ids.
-func (c *Client) headroom(ctx context.Context, name string, count uint64, onProblem func(*failure)) (uint64, uint64, *Error) {
-	show := request{method: http.MethodGet, path: sequencePath(name)}
-	state, err := c.read(ctx, call{request: show, onProblem: onProblem})
+func (c *Client) headroom(ctx context.Context, name string, count uint64, lease call) (uint64, uint64, *Error) {
+	show := request{method: http.MethodGet, path: sequencePath(name), isOptional: lease.isOptional}
+	state, err := c.read(ctx, call{request: show, onProblem: lease.onProblem})
 	// The last ids of a cached sequence are reserved, and do not count as remaining.
 	if state.remaining == 0 && state.isCached {
 		state.remaining = count / 2
@@ -203,13 +206,16 @@ type sequenceState struct {
 	isCached, isTimeBased bool
 }
 
-// readLocally reads a sequence without a quorum, so the result may be stale.
+// readLocally reads a sequence for the reserve without a quorum, so the result may be stale.
 func (c *Client) readLocally(ctx context.Context, name string, isAbandoned func() bool) (sequenceState, *Error) {
-	show := request{method: http.MethodGet, path: sequencePath(name), isLocal: true}
+	show := request{method: http.MethodGet, path: sequencePath(name), isLocal: true, isOptional: true}
 	return c.read(ctx, call{request: show, isAbandoned: isAbandoned})
 }
 
 func (c *Client) read(ctx context.Context, show call) (sequenceState, *Error) {
+	if show.isOptional {
+		show.yieldsTo = func(p *problem, _ int) bool { return p.Code == "quota" }
+	}
 	received, err := c.caller.call(ctx, show)
 	if err != nil {
 		return sequenceState{}, err

@@ -17,8 +17,14 @@ const (
 	checkDivisor = 8
 	// rateMargin covers a rate that varies.
 	rateMargin = 1.1
-	// remainingDivisor limits the target, so that restarts cannot exhaust a small key.
+	// remainingDivisor limits the target, so that a restore's advance covers many reserves.
 	remainingDivisor = 10_000
+	// A target above the remaining ids divided by freeDivisor must be earned by use, or each short
+	// job would waste it. It is then at most usedFactor times the ids that the handle has used.
+	freeDivisor = 1_000_000
+	usedFactor  = 4
+	// readingAgeMax is how long a reading is reused, because the limits of a sequence rarely change.
+	readingAgeMax = time.Hour
 	// topUpsMax limits the top-ups per measurement. The target then falls to the ids left.
 	// Test: `TestSmallLeasesLimitTheReserveAndWarnOnce`.
 	topUpsMax = 100
@@ -46,18 +52,26 @@ type reserve struct {
 	// since is the start of the current measurement, or zero. usedBefore is the usage by then.
 	since      time.Time
 	usedBefore uint64
+	checkedAt  time.Time
+	// measuredAt is the end of the last measurement. measuredUsed is the usage by then.
+	measuredAt   time.Time
+	measuredUsed uint64
 	// wanted is the target that the last measured rate requires.
 	wanted    uint64
 	isReadDue bool
-	// limit is the highest target that the last successful read allows.
-	limit       uint64
-	hasRead     bool
+	// readAt is the end of the measurement that led to the last successful read, or zero. remaining
+	// and isTimeBased come from that read.
+	readAt      time.Time
+	remaining   uint64
 	isTimeBased bool
 	target      uint64
+	// threshold is the number of ids beyond the lead at which a refill is due. It is the wanted ids
+	// while a read is due, and otherwise the target.
+	threshold uint64
 	// topUps is the number of top-ups since the last measurement ended.
 	topUps int
-	// mayTopUp is false once the top-ups have ended, until the next read. The next call leaves less
-	// than the lowered target, so each call would otherwise repeat a rejected top-up.
+	// mayTopUp is false once the top-ups have ended, until the target is set again. The next call
+	// leaves less than the lowered target, so each call would otherwise repeat a rejected top-up.
 	mayTopUp bool
 }
 
@@ -73,11 +87,14 @@ func (r *reserve) check(now time.Time, used uint64) {
 	if r.since.IsZero() {
 		r.beginMeasurement(now, used)
 	} else if elapsed := now.Sub(r.since); elapsed >= measurementDuration {
-		r.wanted = r.idsFor(float64(used-r.usedBefore) / seconds(elapsed))
-		r.isReadDue = true
+		r.wanted = r.idsFor(float64(used-r.usedBefore)/seconds(elapsed), now.Sub(r.checkedAt))
 		r.topUps = 0
 		r.beginMeasurement(now, used)
+		r.measuredAt = now
+		r.measuredUsed = used
+		r.setTarget(!r.hasRead() || now.Sub(r.readAt) >= readingAgeMax)
 	}
+	r.checkedAt = now
 	r.nextCheck = used + greater((used-r.usedBefore)/checkDivisor, 1)
 }
 
@@ -86,8 +103,11 @@ func (r *reserve) beginMeasurement(now time.Time, used uint64) {
 	r.usedBefore = used
 }
 
-func (r *reserve) idsFor(idsPerSecond float64) uint64 {
-	ids := math.Ceil(idsPerSecond * (seconds(r.duration) - seconds(leadDuration)) * rateMargin)
+// idsFor returns the wanted ids. It adds the pause since the previous check, because an outage can
+// begin just before a batch, and then includes one more of them.
+func (r *reserve) idsFor(idsPerSecond float64, pause time.Duration) uint64 {
+	beyondLead := seconds(r.duration) - seconds(leadDuration)
+	ids := math.Ceil(idsPerSecond * (beyondLead + lesser(seconds(pause), beyondLead)) * rateMargin)
 	// The conversion of a float that does not fit is undefined.
 	return uint64(lesser(ids, 1<<63))
 }
@@ -100,43 +120,64 @@ func (r *reserve) plan(left, lead uint64) (refillKind, uint64) {
 	switch {
 	case left <= lead:
 		return usualRange, 0
+	case left > r.threshold+lead:
+		return noRefill, 0
 	case r.isReadDue:
 		return sequenceRead, 0
 	case left < r.target && r.mayTopUp:
 		return topUp, r.target + lead - left
-	case left <= r.target+lead:
-		return usualRange, 0
 	}
-	return noRefill, 0
+	return usualRange, 0
 }
 
 // idsBeforeRefill returns how many ids callers can take while plan returns noRefill.
 func (r *reserve) idsBeforeRefill(left, lead uint64) uint64 {
-	if kind, _ := r.plan(left, lead); kind != noRefill {
-		return 0
-	}
-	return left - r.target - lead - 1
+	return idsAbove(left, r.threshold+lead)
 }
+
+// idsAbove returns how many ids callers can take while more than level ids stay in the buffer.
+func idsAbove(left, level uint64) uint64 { return greater(left, level+1) - level - 1 }
 
 // idsBeforeCheck returns how many ids callers can take while no check is due.
 func (r *reserve) idsBeforeCheck(used uint64) uint64 { return greater(r.nextCheck, used+1) - used - 1 }
 
 // recordRead sets the target from the state of the sequence.
 func (r *reserve) recordRead(remaining uint64, isTimeBased bool) {
-	r.hasRead = true
+	r.readAt = r.measuredAt
+	r.remaining = remaining
 	r.isTimeBased = isTimeBased
-	r.limit = remaining / remainingDivisor
-	if isTimeBased {
-		r.limit = 0
-	}
 	r.endRead()
 }
 
 // endRead sets the target within the limit of the last successful read.
-func (r *reserve) endRead() {
-	r.isReadDue = false
+func (r *reserve) endRead() { r.setTarget(false) }
+
+func (r *reserve) setTarget(isReadDue bool) {
+	earned := greater(r.remaining/freeDivisor, r.measuredUsed*usedFactor)
+	r.target = lesser(lesser(r.wanted, r.limit()), earned)
+	r.threshold = r.target
+	if isReadDue {
+		r.threshold = r.wanted
+	}
+	r.isReadDue = isReadDue
 	r.mayTopUp = true
-	r.target = lesser(r.wanted, r.limit)
+}
+
+func (r *reserve) hasRead() bool { return !r.readAt.IsZero() }
+
+// limit returns the highest target that the last successful read allows, however many ids the
+// handle uses.
+func (r *reserve) limit() uint64 {
+	if r.isTimeBased {
+		return 0
+	}
+	return r.remaining / remainingDivisor
+}
+
+// isAtLimit reports whether the limit keeps the target below the wanted ids. A target that still
+// grows with use has not reached it.
+func (r *reserve) isAtLimit() bool {
+	return !r.isReadDue && r.target < r.wanted && r.target == r.limit()
 }
 
 // recordTopUp counts a granted top-up, and reports whether their number has lowered the target.
@@ -150,6 +191,9 @@ func (r *reserve) endTopUps(left uint64) bool {
 	r.mayTopUp = false
 	wasHigher := r.target > left
 	r.target = lesser(r.target, left)
+	if !r.isReadDue {
+		r.threshold = r.target
+	}
 	return wasHigher
 }
 
@@ -160,8 +204,5 @@ func (r *reserve) skipMeasurement() {
 }
 
 // discard drops the measurement and the target, or frequent discards would waste a reserve each.
-func (r *reserve) discard() {
-	r.skipMeasurement()
-	r.isReadDue = false
-	r.target = 0
-}
+// It also drops the reading, because the sequence may have been advanced or created again.
+func (r *reserve) discard() { *r = newReserve(r.duration) }

@@ -139,7 +139,7 @@ func TestOnlyTheReadForTheReserveIsLocal(t *testing.T) {
 	defer cancel()
 
 	state, err := client.readLocally(ctx, "photos", nil)
-	client.headroom(ctx, "photos", 10, nil)
+	client.headroom(ctx, "photos", 10, call{})
 
 	equal(t, must(state, public(err)), sequenceState{maxLease: 5, remaining: 1<<64 - 1})
 	equal(t, []string{<-queries, <-queries}, []string{"local", ""})

@@ -176,8 +176,8 @@ func (l *retryLoop) noteFailure(ended *attempt) bool {
 	if failed.kind == maybeApplied {
 		l.noteUnknown(failed)
 	}
-	// Another attempt of this call may have caused a retryable error, for example by using the quota.
-	if yields && l.unknown == nil && l.attempts.isIdle() {
+	// Another attempt of this write may have caused a retryable error, for example by using the quota.
+	if yields && (l.call.method == http.MethodGet || l.unknown == nil && l.attempts.isIdle()) {
 		return true
 	}
 	l.last = moreInformative(l.last, failed)

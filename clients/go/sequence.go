@@ -33,6 +33,10 @@ type Sequence struct {
 	lead        uint64
 	isRefilling bool
 	refillAfter time.Time
+	// place is the handle's place in the queue for a slot, or nil.
+	place *list.Element
+	// hasSpareSlot is true while the holder of the lock has a slot that the next refill may use.
+	hasSpareSlot bool
 	// failure is the error of the last refill, if it failed.
 	failure     *Error
 	lastProblem lastProblem
@@ -41,9 +45,9 @@ type Sequence struct {
 	// fence with ids that other workers hold.
 	unreported *Error
 	isClosed   bool
-	// loggedCauses has the causes that have limited the reserve. warning is not yet logged.
+	// loggedCauses has the causes that have limited the reserve. warnings are not yet logged.
 	loggedCauses []string
-	warning      string
+	warnings     []string
 }
 
 // Name returns the name of the sequence.

@@ -42,7 +42,12 @@ func (s *Sequence) lock() {
 func (s *Sequence) unlock() {
 	count := lesser(s.buffer.size, s.reserve.idsBeforeCheck(s.buffer.used))
 	if s.mayRefill() {
-		count = lesser(count, s.reserve.idsBeforeRefill(s.buffer.size, s.lead))
+		if s.place == nil {
+			count = lesser(count, s.reserve.idsBeforeRefill(s.buffer.size, s.lead))
+		} else {
+			// While the handle waits for a slot, a call starts only a refill for the lead.
+			count = lesser(count, idsAbove(s.buffer.size, s.lead))
+		}
 	}
 	if s.demand == 0 && count > 0 {
 		s.openLane(count)
@@ -122,7 +127,7 @@ func (s *Sequence) gatherAndRefill(refillsBefore uint64) {
 	defer s.unlock()
 	if refillsBefore == s.refills.Load() {
 		if s.isRefilling = false; s.demand > 0 {
-			s.beginRefill()
+			s.beginRefill(false)
 		}
 	}
 }
@@ -136,7 +141,7 @@ func (s *Sequence) refillContext() (context.Context, context.CancelFunc) {
 func (s *Sequence) isReplaced(from origin) bool { return from.number != s.refills.Load() }
 
 // refill leases a range without the lock.
-func (s *Sequence) refill(from origin, count uint64) {
+func (s *Sequence) refill(from origin, count uint64, hasSlot bool) {
 	ctx, cancel := s.refillContext()
 	defer cancel()
 	// A replaced refill stops retrying, but its response must still reach the fence.
@@ -149,12 +154,13 @@ func (s *Sequence) refill(from origin, count uint64) {
 		}
 	}
 	grant, limit, err := s.client.leaseUpTo(ctx, s.name, count, usualRange, call{isAbandoned: isReplaced, onProblem: onProblem})
-	s.endRefill(from, grant, limit, err)
+	s.endRefill(from, grant, limit, err, hasSlot)
 }
 
 // endRefill takes the lock, and applies the result of a usual range or the failure of a top-up.
-func (s *Sequence) endRefill(from origin, grant Grant, limit uint64, err *Error) {
+func (s *Sequence) endRefill(from origin, grant Grant, limit uint64, err *Error, hasSlot bool) {
 	s.lock()
+	s.hasSpareSlot = hasSlot
 	if err != nil && err.repeatsIDs {
 		s.unreported = err
 		if s.isReplaced(from) {
@@ -172,7 +178,7 @@ func (s *Sequence) endRefill(from origin, grant Grant, limit uint64, err *Error)
 	if isLive && !s.isReplaced(from) {
 		s.finishRefill(from, grant, limit, err)
 	}
-	s.unlock()
+	s.unlockAfterRefill()
 	if isLive && isUnobserved {
 		s.client.onRefillError(s.name, err)
 	}
@@ -232,8 +238,11 @@ func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Err
 		if hasExpired {
 			s.sizer.bursts.forget()
 		}
+		s.settle(nil)
+		s.warnOfLimit()
+		// If each call leaves the buffer low, calls begin only ranges, so a reserve needs a plan now.
 		// If this range expired in flight, a prefetched one probably would too.
-		if s.settle(nil); hadWaiters && s.demand == 0 && !hasExpired {
+		if (hadWaiters || s.bounds.reserve > 0) && s.demand == 0 && !hasExpired {
 			s.refillIfLow()
 		}
 	}
@@ -249,6 +258,7 @@ func (s *Sequence) abandonIDs() {
 	s.buffer.clear()
 	s.refills.Add(1)
 	s.isRefilling = false
+	s.leaveQueue()
 }
 
 func (s *Sequence) forgetFailure() {
@@ -273,9 +283,13 @@ func (s *Sequence) refillIfLow() {
 	if now.Before(s.refillAfter) {
 		return
 	}
+	needsSlot := s.bounds.reserve > 0 && s.buffer.size > s.lead
+	if needsSlot && !s.acquireSlot() {
+		return
+	}
 	switch kind {
 	case usualRange:
-		s.beginRefill()
+		s.beginRefill(needsSlot)
 	case sequenceRead:
 		go s.readSequence(s.newRefill())
 	case topUp:
@@ -301,13 +315,13 @@ func (s *Sequence) refillForWaiters() {
 		go s.gatherAndRefill(s.refills.Load())
 		return
 	}
-	s.beginRefill()
+	s.beginRefill(false)
 }
 
-func (s *Sequence) beginRefill() {
+func (s *Sequence) beginRefill(hasSlot bool) {
 	// If a caller waits, all buffered ids are reserved for its batch.
 	reserved := lesser(s.demand, s.buffer.size)
-	go s.refill(s.newRefill(), s.sizer.next(s.client.now(), s.buffer.used+reserved, s.demand-reserved))
+	go s.refill(s.newRefill(), s.sizer.next(s.client.now(), s.buffer.used+reserved, s.demand-reserved), hasSlot)
 }
 
 // newRefill makes a new refill the current one.

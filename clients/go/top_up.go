@@ -1,7 +1,8 @@
 package highwater
 
 // This file sends the requests that only a reserve needs, and logs why a reserve is limited. A read
-// or a top-up is the handle's current refill, so a discard replaces it like any other.
+// or a top-up is the handle's current refill, so a discard replaces it like any other. Each has
+// one of the client's slots.
 
 import (
 	"fmt"
@@ -26,11 +27,7 @@ func (s *Sequence) readSequence(from origin) {
 	defer cancel()
 	state, err := s.client.readLocally(ctx, s.name, func() bool { return s.isReplaced(from) })
 
-	s.lock()
-	defer s.unlockAndWarn()
-	if s.client.isLive() && !s.isReplaced(from) {
-		s.finishRead(state, err)
-	}
+	s.endOptionalRefill(from, err, func() { s.finishRead(state, err) })
 }
 
 // topUp leases ids for the reserve without the lock.
@@ -39,23 +36,38 @@ func (s *Sequence) topUp(from origin, count uint64) {
 	defer cancel()
 	grant, limit, err := s.client.leaseUpTo(ctx, s.name, count, topUp, call{isAbandoned: func() bool { return s.isReplaced(from) }})
 	if err != nil && err.kind != ErrRefused {
-		s.endRefill(from, grant, limit, err)
+		s.endRefill(from, grant, limit, err, true)
 		return
 	}
 
+	s.endOptionalRefill(from, err, func() { s.finishTopUp(from, grant, limit, err) })
+}
+
+// endOptionalRefill runs finish under the lock if the read or top-up is still current, and passes
+// its slot on.
+func (s *Sequence) endOptionalRefill(from origin, err *Error, finish func()) {
+	needsPause := err != nil && err.kind == ErrRefused && err.Code == "quota"
 	s.lock()
-	defer s.unlockAndWarn()
+	s.hasSpareSlot = !needsPause
 	if s.client.isLive() && !s.isReplaced(from) {
-		s.finishTopUp(from, grant, limit, err)
+		finish()
+	}
+	s.unlockAfterRefill()
+	if needsPause {
+		s.client.slots.releaseAfterPause(s.client.caller.sender.lifetime)
 	}
 }
 
-// unlockAndWarn logs after it has released the lock, so that a slow log delays no caller.
-func (s *Sequence) unlockAndWarn() {
-	warning := s.warning
-	s.warning = ""
+// unlockAfterRefill releases the refill's slot, unless the handle's next refill has taken it. A
+// top-up therefore precedes another handle's read. It logs last, so that a slow log delays no caller.
+func (s *Sequence) unlockAfterRefill() {
+	warnings, hasSpareSlot := s.warnings, s.hasSpareSlot
+	s.warnings, s.hasSpareSlot = nil, false
 	s.unlock()
-	if warning != "" {
+	if hasSpareSlot {
+		s.client.slots.release()
+	}
+	for _, warning := range warnings {
 		log.Print(warning)
 	}
 }
@@ -69,18 +81,15 @@ func (s *Sequence) finishRead(state sequenceState, err *Error) {
 	} else {
 		s.reserve.endRead()
 	}
-	switch {
-	case s.reserve.target == s.reserve.wanted:
-	case !s.reserve.hasRead:
+	if s.reserve.hasRead() {
+		s.warnOfLimit()
+	} else {
 		s.warnOnce(limitedByRead, err)
-	case s.reserve.isTimeBased:
-		s.warnOnce(limitedByTime)
-	default:
-		s.warnOnce(limitedByRemaining, s.reserve.target)
 	}
 	s.refillForWaiters()
-	// If calls are rare, each one ends a measurement and begins a read, so none would begin a lease.
-	s.refillIfLow()
+	if err == nil || err.kind != ErrRefused {
+		s.refillIfLow()
+	}
 }
 
 // finishTopUp ends a top-up that the cluster granted or rejected.
@@ -104,14 +113,29 @@ func (s *Sequence) finishTopUp(from origin, grant Grant, limit uint64, rejection
 			s.warnOnce(limitedBySmallLeases, s.reserve.target)
 		}
 		s.settle(nil)
+		s.warnOfLimit()
+		if s.demand == 0 {
+			s.refillIfLow()
+		}
 	}
 	s.refillForWaiters()
 }
 
-// warnOnce prepares the warning for unlockAndWarn, unless the handle has logged its cause before.
+// warnOfLimit warns if the sequence limits the target. Only a refill calls it, so no caller logs.
+func (s *Sequence) warnOfLimit() {
+	switch {
+	case !s.reserve.hasRead() || !s.reserve.isAtLimit():
+	case s.reserve.isTimeBased:
+		s.warnOnce(limitedByTime)
+	default:
+		s.warnOnce(limitedByRemaining, s.reserve.target)
+	}
+}
+
+// warnOnce prepares the warning for unlockAfterRefill, unless the handle has logged its cause before.
 func (s *Sequence) warnOnce(cause string, arguments ...any) {
 	if !contains(s.loggedCauses, cause) {
 		s.loggedCauses = append(s.loggedCauses, cause)
-		s.warning = "the reserve of " + s.name + " is limited" + fmt.Sprintf(cause, arguments...)
+		s.warnings = append(s.warnings, "the reserve of "+s.name+" is limited"+fmt.Sprintf(cause, arguments...))
 	}
 }

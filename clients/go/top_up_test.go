@@ -51,6 +51,7 @@ func newWorker(t *testing.T, config Config, settings ...Setting) *worker {
 		return serve(e)
 	})
 	client.caller.sender.hedgeDelayMax = patience
+	client.slots.pause = func(context.Context, time.Duration) {}
 	client.onRefillError = func(string, error) { w.refillErrors.Add(1) }
 	start := time.Now()
 	client.now = func() time.Time { return start.Add(time.Duration(w.elapsed.Load())) }
@@ -82,6 +83,10 @@ func unavailable(exchange) (response, *failure) {
 }
 
 func denied(exchange) (response, *failure) { return replyProblem("denied", false, "") }
+
+func requestLimit(exchange) (response, *failure) {
+	return replyProblem("quota", true, `,"detail":"the token may send at most 20 requests per second"`)
+}
 
 func (w *worker) Write(line []byte) (int, error) {
 	w.mu.Lock()
@@ -151,6 +156,17 @@ func (w *worker) run(duration time.Duration) {
 	}
 }
 
+// runBatches takes a batch after each period, for a simulated duration.
+func (w *worker) runBatches(period, duration time.Duration) {
+	for ; duration > 0; duration -= period {
+		w.elapsed.Add(int64(period))
+		if _, err := w.photos.NextBatch(background, 500); err != nil {
+			w.t.Fatalf("%v before the end: %v", duration, err)
+		}
+		w.yieldUntil(w.isIdle)
+	}
+}
+
 // yieldUntil is like waitUntil, whose pauses would be too slow for thousands of refills.
 func (w *worker) yieldUntil(condition func() bool) {
 	for deadline := time.Now().Add(patience); !condition(); runtime.Gosched() {
@@ -161,7 +177,7 @@ func (w *worker) yieldUntil(condition func() bool) {
 func (w *worker) isIdle() bool {
 	w.photos.lock()
 	defer w.photos.unlock()
-	return !w.photos.isRefilling
+	return !w.photos.isRefilling && w.photos.place == nil
 }
 
 func (w *worker) buffered() uint64 {
@@ -240,6 +256,48 @@ func TestReserveCoversAnOutageIfEveryCallEndsAMeasurement(t *testing.T) {
 	w.warned()
 }
 
+func TestReserveCoversAnOutageForBatchesAtPeriodsFrom1SecondTo5Minutes(t *testing.T) {
+	const outage = 15 * time.Minute
+	for _, period := range []time.Duration{time.Second, 5 * time.Second, 20 * time.Second, time.Minute, 5 * time.Minute} {
+		t.Run(period.String(), func(t *testing.T) {
+			w := newWorker(t, Config{Reserve: Outage(outage)})
+			w.runBatches(period, greater(40*time.Second, 2*period))
+
+			w.serveWith(unavailable)
+			w.runBatches(period, outage+period)
+		})
+	}
+}
+
+func TestReadingIsReusedFor1HourUnlessADiscardDropsIt(t *testing.T) {
+	w := newWorker(t, Config{Reserve: Outage(15 * time.Minute)})
+	w.runBatches(time.Minute, time.Hour)
+	equal(t, w.reads.Load(), 1)
+	w.runBatches(time.Minute, 3*time.Minute)
+	equal(t, w.reads.Load(), 2)
+	w.photos.Discard()
+	w.runBatches(time.Minute, 2*time.Minute)
+	equal(t, w.reads.Load(), 3)
+}
+
+func TestReserveOfANarrowKeyGrowsWithUseWithoutAWarning(t *testing.T) {
+	w := newWorker(t, Config{Reserve: Outage(15 * time.Minute)}, MaxValue(math.MaxInt32))
+	w.run(20 * time.Second)
+	w.buffers(2000, 2500)
+	w.run(280 * time.Second)
+	w.buffers(9000, 11_000)
+	w.warned()
+}
+
+func TestTopUpNeitherWaitsNorShrinksForALimitOnRequests(t *testing.T) {
+	w := warmWorker(t)
+	w.divert(isTopUp, requestLimit)
+	w.run(10 * time.Second)
+	equal(t, w.topUps.Load(), 1)
+	equal(t, w.refillErrors.Load(), 0)
+	w.warned(" ids for now, because the cluster rejected a lease")
+}
+
 func TestBufferServesCallsWhileARefillHangs(t *testing.T) {
 	w := warmWorker(t)
 	w.run(15 * time.Second)
@@ -308,7 +366,7 @@ func TestSmallLeasesLimitTheReserveAndWarnOnce(t *testing.T) {
 	w.warned(" ids for now, because leases are small; raise the sequence's max_lease")
 }
 
-func TestOnlyATopUpIsOptionalAlsoAfterItShrinks(t *testing.T) {
+func TestOnlyAReadOrATopUpIsOptionalAlsoAfterTheTopUpShrinks(t *testing.T) {
 	echo := scriptedNode(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header()["Highwater-Optional"] = r.Header["Highwater-Optional"]
 	})
@@ -317,7 +375,7 @@ func TestOnlyATopUpIsOptionalAlsoAfterItShrinks(t *testing.T) {
 	w := newWorker(t, Config{Reserve: Outage(time.Hour)})
 	w.serveWith(func(e exchange) (response, *failure) {
 		received, failed := network.send(e.ctx, echo, e.request, "")
-		if got := received.header.Get("Highwater-Optional"); failed != nil || (got == "true") != isTopUp(e) {
+		if got := received.header.Get("Highwater-Optional"); failed != nil || (got == "true") != (isRead(e) || isTopUp(e)) {
 			t.Errorf("%s %s has Highwater-Optional %q (failure: %v)", e.method, e.body, got, failed)
 		}
 		if isTopUp(e) {
@@ -336,7 +394,7 @@ func TestTopUpShrinksToARateQuotaButDoesNotWaitForIt(t *testing.T) {
 	equal(t, w.topUps.Load(), 2)
 	w.run(time.Minute)
 	w.buffers(1, 1000)
-	equal(t, w.topUps.Load() <= w.reads.Load()*2, true)
+	equal(t, w.topUps.Load() <= int32(time.Duration(w.elapsed.Load())/measurementDuration)*2, true)
 	equal(t, w.refillErrors.Load(), 0)
 	w.warned(" ids for now, because the cluster rejected a lease: highwater: request rejected: http://a returned quota")
 }
@@ -364,8 +422,10 @@ func TestFailedReadKeepsThePreviousLimitAndIsNoFailedRefill(t *testing.T) {
 	w.serveWith(w.forward)
 	w.run(20 * time.Second)
 	w.divert(isRead, unavailable)
-	w.run(time.Minute)
+	reads := w.reads.Load()
+	w.run(readingAgeMax + time.Minute)
 
+	equal(t, w.reads.Load() > reads, true)
 	w.hasItsReserve()
 	equal(t, w.refillErrors.Load(), 0)
 	w.warned(", because the sequence cannot be read: highwater: request rejected: http://a returned denied")

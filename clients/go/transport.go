@@ -37,7 +37,7 @@ type request struct {
 	nodeTimeout time.Duration
 	// isHedged is whether another attempt of the same request is in flight.
 	isHedged bool
-	// isOptional marks a top-up, which must leave part of a rate quota to other leases.
+	// isOptional marks a request for a reserve, which must leave part of a rate quota to other requests.
 	isOptional bool
 }
 
