@@ -167,7 +167,7 @@ pub(super) enum CliError {
         exit: Exit,
         diagnostic: Diagnostic,
         /// The obstacles that the diagnostic combines.
-        problems: Vec<Finding>,
+        problems: Box<[Finding]>,
     },
     /// An import stopped partway.
     #[error("{location}: {sequence}{}", partial_import_suffix(*done))]

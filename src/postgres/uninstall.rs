@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::error::{Error, Finding};
 use super::keys::Source;
-use super::shard::{End, Shard, each};
+use super::shard::{End, each};
 use super::sql;
 use super::survey::Survey;
 
@@ -68,17 +68,18 @@ pub(crate) async fn run(surveys: &[Survey]) -> Result<BTreeSet<String>, Error> {
             let drop = format!("DROP SEQUENCE {} CASCADE", batch.join(", "));
             shard.execute(&drop, End::Commit).await?;
         }
-        let record = survey.records.shard.as_ref();
-        drop_schema(shard, record.is_some_and(|it| it.has_created_dblink)).await?;
+        drop_schema(survey).await?;
         Ok(tokens)
     });
     Ok(tokens.await?.into_iter().flatten().collect())
 }
 
 /// Drops the schema, and `dblink` too if `convert` has created it and nothing else depends on it.
-async fn drop_schema(shard: &Shard, has_created_dblink: bool) -> Result<(), Error> {
+async fn drop_schema(survey: &Survey) -> Result<(), Error> {
     const DROP_SCHEMA: &str = "DROP SCHEMA IF EXISTS highwater CASCADE";
-    if has_created_dblink {
+    let shard = &survey.shard;
+    let record = survey.records.shard.as_ref();
+    if record.is_some_and(|it| it.has_created_dblink) {
         let both = format!("{DROP_SCHEMA}; DROP EXTENSION IF EXISTS dblink RESTRICT");
         match shard.execute(&both, End::Commit).await {
             Err(error) if error.is_dependency() => {}

@@ -105,7 +105,7 @@ impl<'a> Comparison<'a> {
 
         let mut differ = |what: &str| {
             self.differences
-                .push(Finding::new(what, CONVERT_HINT).on(shard))
+                .push(Finding::new(what, CONVERT_HINT).on(shard));
         };
         let damaged = &survey.installation.damaged;
         if !damaged.is_empty() {

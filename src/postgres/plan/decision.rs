@@ -12,14 +12,15 @@ use serde::Serialize;
 
 use super::Wanted;
 use super::group::{Group, Part, Scope};
-use super::ranges::{RangeReading, Ranges};
+use super::ranges::Ranges;
+use super::reading::{Leased, Reading};
 use crate::import::existing::value;
 use crate::postgres::buffer::Mode;
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::margin::{Conflict, Counter, Limits, Series, Usage};
+use crate::postgres::margin::{Conflict, Limits, Series, Usage};
 use crate::postgres::record::SharedSettings;
-use crate::postgres::shard::each;
-use crate::postgres::{positions, rules};
+
+use crate::postgres::rules;
 
 /// The `max_lease` of a new sequence. A reserve is one range, so this covers 15 minutes of 80,000
 /// inserts per second. It also shows that `convert` has created a sequence.
@@ -36,26 +37,6 @@ pub(crate) enum Change {
     Join,
     Advance,
     None,
-}
-
-/// The ids that the shards of a group have used. The sequence must be read afterwards, because both rise.
-#[derive(Debug, Default)]
-pub(super) struct Reading {
-    counters: Vec<Counter>,
-    ranges: Vec<RangeReading>,
-    /// The highest id that a stand-in has stored, or `None` if no key uses one.
-    stand_in_id: Option<u64>,
-    /// The highest id that a shard has from the cluster, stored or not.
-    leased: Option<Leased>,
-    /// Whether a shard has leased ids without a buffer, so that only its stored ones are known.
-    has_unknown_leases: bool,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Leased {
-    id: u64,
-    is_stored: bool,
-    shard: String,
 }
 
 /// The changes for a group, given the present positions of its shards.
@@ -103,72 +84,7 @@ impl Decision {
     }
 }
 
-impl Part<'_> {
-    async fn read(&self, group: &Group<'_>, ranges: &[RangeReading]) -> Result<Reading, Error> {
-        let shard = self.shard();
-        let mut reading = Reading::default();
-        // The role may be unable to read a table that is not selected.
-        let is_selected = group.scope == Scope::Selected;
-        let keys = if is_selected {
-            self.converted.as_slice()
-        } else {
-            &[]
-        };
-        let mut stored_id = positions::stored_id(shard, keys).await?;
-        for local in self.locals.iter().filter(|it| it.range.is_none()) {
-            let mut counter = positions::counter(shard, local.sequence, &local.keys).await?;
-            if let Some(original) = self.survey.records.before_cap(local.sequence) {
-                counter.max_value = original.max_value.unsigned_abs();
-            }
-            reading.counters.push(counter);
-        }
-        let mut held_id = 0;
-        // The cluster has not granted a stand-in's ids, so they do not show that it has lost any.
-        if shard.setup.has_stand_in {
-            reading.stand_in_id = self.uses_stand_in().then_some(stored_id);
-            stored_id = 0;
-        } else if self.buffer.is_some() {
-            held_id = positions::held_id(shard, &group.name, group.column_max()).await?;
-        }
-        let locals = self.record.iter().flat_map(|record| &record.locals);
-        held_id = locals
-            .filter_map(|it| Some(it.range.as_ref()?.mark))
-            .fold(held_id, u64::max);
-        reading.has_unknown_leases = stored_id > 0 && held_id == 0;
-        let own_ranges = ranges.iter().filter(|it| it.is_on(shard));
-        stored_id = own_ranges.map(|it| it.highest_id).fold(stored_id, u64::max);
-        let leased = Leased {
-            id: stored_id.max(held_id),
-            is_stored: stored_id >= held_id,
-            shard: shard.to_string(),
-        };
-        reading.leased = (leased.id > 0).then_some(leased);
-        Ok(reading)
-    }
-}
-
 impl Group<'_> {
-    pub(super) async fn read(&self) -> Result<Reading, Error> {
-        let mut all = Reading::default();
-        // Each range needs the connections of all shards, so they take turns.
-        for part in &self.parts {
-            for local in &part.locals {
-                if let Some(range) = local.range {
-                    all.ranges
-                        .push(RangeReading::new(self, part, local, range).await?);
-                }
-            }
-        }
-        for reading in each(&self.parts, async |part| part.read(self, &all.ranges).await).await? {
-            all.counters.extend(reading.counters);
-
-            all.stand_in_id = all.stand_in_id.max(reading.stand_in_id);
-            all.leased = all.leased.max(reading.leased);
-            all.has_unknown_leases |= reading.has_unknown_leases;
-        }
-        Ok(all)
-    }
-
     /// Reads the shards and then the sequence, and decides.
     pub(in crate::postgres) async fn decide_now(
         &self,
@@ -235,14 +151,18 @@ impl Group<'_> {
         );
 
         let is_time_based = settings.time.is_some();
-        let mode = self.mode_for(is_time_based, known.is_some(), wanted)?;
+        let mode = self.mode(known, wanted)?;
         let mut ranges = Ranges::default();
         if mode == Some(Mode::Native) {
             ranges = Ranges::new(self, &reading.ranges, &limits, wanted.range_size)?;
         }
         // A range advances the sequence too.
-        let advances = change == Change::Advance || ranges.count > 0;
-        let mut warnings = Vec::from_iter(self.test_ownership(&usage, found, advances, wanted)?);
+        let effect = if ranges.count > 0 {
+            Change::Advance
+        } else {
+            change
+        };
+        let mut warnings = Vec::from_iter(self.test_ownership(&usage, found, effect, wanted)?);
         warnings.extend(self.unmet_margin(&limits, wanted.margin));
         Ok(Decision {
             import: self.import(settings, change, at_least),
@@ -325,7 +245,7 @@ impl Group<'_> {
         &self,
         usage: &Usage,
         found: Option<&SequenceStatusBody>,
-        advances: bool,
+        change: Change,
         wanted: &Wanted,
     ) -> Result<Option<Finding>, Finding> {
         let name = &self.name;
@@ -336,7 +256,7 @@ impl Group<'_> {
             return Ok(None);
         }
         let max_value = value(found.max_value);
-        let effect = if advances {
+        let effect = if change == Change::Advance {
             "advance it permanently".to_owned()
         } else if max_value < usage.max_value() {
             format!("inherit its lower maximum of {max_value}")
@@ -375,53 +295,6 @@ impl Group<'_> {
                  remaining ids; finish the conversion before that room is used up",
             )
         })
-    }
-
-    fn mode_for(
-        &self,
-        is_time_based: bool,
-        has_settings: bool,
-        wanted: &Wanted,
-    ) -> Result<Option<Mode>, Finding> {
-        match self.mode(has_settings, wanted) {
-            Some(Mode::ReserveMs(_)) if is_time_based => Ok(Some(Mode::TIME_BASED)),
-            Some(Mode::Native) if is_time_based => Err(Finding::new(
-                format!(
-                    "{} is time-based, so a range would hold the ids of future times",
-                    self.name
-                ),
-                "add --skip for its tables",
-            )),
-            mode => Ok(mode),
-        }
-    }
-
-    fn mode(&self, has_settings: bool, wanted: &Wanted) -> Option<Mode> {
-        let requested = wanted.mode.filter(|_| self.scope == Scope::Selected);
-        // The records have the setting of an interrupted run.
-        let is_native = self
-            .parts
-            .iter()
-            .any(|part| part.record.is_some_and(|it| it.mode == Some(Mode::Native)));
-        if self.keys().any(|key| key.is_called_by_name) || is_native && requested.is_none() {
-            return Some(Mode::Native);
-        }
-        // A new shard follows the others.
-        let current = self.parts.iter().find_map(|part| part.buffer);
-        if let Some(mode) = requested.or(current.map(|buffer| buffer.mode)) {
-            return Some(mode);
-        }
-        // An application may rely on the order of a default that already works without a buffer.
-        if has_settings && self.parts.iter().any(Part::is_unbuffered) {
-            return None;
-        }
-        // A new table follows the others, so that it gives a shard without a link no reason for one.
-        let mut surveys = self.parts.iter().map(|part| part.survey);
-        let is_unlinked = surveys.clone().all(|it| it.linked_keys().next().is_none());
-        if is_unlinked && surveys.any(|it| !it.ranges.is_empty()) {
-            return Some(Mode::Native);
-        }
-        Some(Mode::DEFAULT)
     }
 
     fn import(

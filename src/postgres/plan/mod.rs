@@ -5,7 +5,9 @@ mod decision;
 mod group;
 mod preview;
 mod ranges;
+mod reading;
 mod restoration;
+mod setting;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;

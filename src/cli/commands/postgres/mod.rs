@@ -204,7 +204,7 @@ impl From<Error> for CliError {
             code,
             exit,
             diagnostic,
-            problems: findings,
+            problems: findings.into(),
         }
     }
 }
