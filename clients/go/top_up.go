@@ -87,9 +87,8 @@ func (s *Sequence) finishRead(state sequenceState, err *Error) {
 		s.warnOnce(limitedByRead, err)
 	}
 	s.refillForWaiters()
-	if err == nil || err.kind != ErrRefused {
-		s.refillIfLow()
-	}
+	// If calls are rare, each one begins a read, so none would begin a lease.
+	s.refillIfLow()
 }
 
 // finishTopUp ends a top-up that the cluster granted or rejected.

@@ -245,7 +245,8 @@ export class Supply {
       if (isAbandoned()) return;
       this.#warn(this.#reserve.recordFailedRead(), error);
       this.#endWithoutIds();
-      if (!(error instanceof Refused)) this.#refillWithoutCall();
+      // If calls are rare, each one begins a read, so none would begin a lease.
+      this.#refillWithoutCall();
     };
     this.#refill = this.#endInSlot("read", this.#leases.showLocal(this.name, isAbandoned), succeed, fail);
   }

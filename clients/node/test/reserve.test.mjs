@@ -355,13 +355,13 @@ test("a handle whose every call ends a measurement gets its reserve", async (t) 
   assert.ok(total(photos.discard()) > 180);
 });
 
-test("a handle whose every call ends a measurement keeps its reserve while reads return invalid responses", async (t) => {
+test("a handle whose every call ends a measurement keeps its reserve while reads fail", async (t) => {
   const world = await open(t);
 
   // The first reading lasts for 180 calls.
   for (let call = 0; call < 300; call++) {
     await pass(20_000);
-    if (call === 1) world.hooks.read = () => ({ status: 200, headers: {}, text: "{}" });
+    if (call === 1) world.hooks.read = () => rejection(403, "forbidden");
     await world.photos.nextId();
   }
 

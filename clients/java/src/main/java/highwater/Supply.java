@@ -320,6 +320,12 @@ final class Supply {
             finish(number, null, () -> reserve.recordRead(reading));
         } catch (Refused rejection) {
             finish(number, rejection, () -> reserve.recordFailedRead(rejection.getMessage()));
+            // If calls are rare, each one starts a read, so none would start a lease.
+            update(() -> {
+                if (number == refills) {
+                    refillIfDue();
+                }
+            });
         } catch (RuntimeException | Error error) {
             String reason = error instanceof HighwaterException ? error.getMessage() : error.toString();
             finish(number, null, () -> reserve.recordFailedRead(reason));
