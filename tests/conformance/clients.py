@@ -21,9 +21,17 @@ PYTHON_PACKAGE = ROOT / "clients/python/highwater"
 QUICK_JVM = "-XX:TieredStopAtLevel=1"
 
 
+class OutageWords(NamedTuple):
+    """Parts of the messages about an outage that a reserve covers. `{name}` stands for the sequence."""
+
+    start: str
+    end: str
+
+
 class Client(NamedTuple):
     prepare: Callable  # takes a temporary directory, and returns the driver's command
     capabilities: set
+    outage_words: OutageWords | None = None
 
 
 def python(driver):
@@ -62,12 +70,14 @@ def rust(_directory):
 
 
 CAPABILITIES = {"fork", "atomic_batches", "unsigned_ids", "variables"}
+AGENT_OUTAGE = OutageWords("the reserve of {name} covers", "works again")
+NODE_OUTAGE = OutageWords("the reserve of {name} covers", "works again")
 CLIENTS = {
     "rust": Client(rust, {"fork", "unsigned_ids"}),
-    "agent": Client(python("agent.py"), {"unsigned_ids", "variables"}),
+    "agent": Client(python("agent.py"), {"unsigned_ids", "variables"}, AGENT_OUTAGE),
     "python_blocking": Client(python("python_blocking.py"), CAPABILITIES),
     "python_asyncio": Client(python("python_asyncio.py"), CAPABILITIES),
-    "node": Client(node, CAPABILITIES - {"fork"}),
+    "node": Client(node, CAPABILITIES - {"fork"}, NODE_OUTAGE),
     "go": Client(go, CAPABILITIES - {"fork"}),
     "java": Client(java, {"atomic_batches", "variables"}),
 }

@@ -5,7 +5,7 @@ import json
 import socket
 import threading
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler
@@ -56,6 +56,14 @@ class Fault:
         self.first_may_reply.set()
 
 
+def is_open(connection):
+    """Whether the client has yet to close the connection."""
+    try:
+        return bool(connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT))
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+
+
 class Network:
     """One proxy per node. They share one fault at a time."""
 
@@ -70,6 +78,10 @@ class Network:
         self.hedged = Counter()  # the values of the Highwater-Hedged header in leases
         self.lone: list[Arrival] = []  # the leases that were not hedges
         self.delivered = []  # the ranges in the responses that were passed on
+        self.delivered_by_name = defaultdict(list)
+        self.optional_rejections = 0  # reads and top-ups that exceeded a quota
+        self.hanging = []  # the connections on which a client waits for a request that hangs
+        self.most_hanging = 0
         self.accepted = 0  # connections
         self.last_lease_connection = None  # the number of the connection that delivered the latest range
         self.problems = Counter()  # the nodes' error codes
@@ -102,7 +114,7 @@ class Network:
         # The lock also holds back other requests until a leader is dead.
         with self.lock:
             fault = self.fault
-            if not fault or fault.kind not in kinds or fault.on != route or fault.fired == fault.times:
+            if not fault or fault.kind not in kinds or fault.on not in (route, "all") or fault.fired == fault.times:
                 return None
             if fault.after and not self.problems[fault.after]:
                 return None
@@ -124,6 +136,11 @@ class Network:
             fault.healed.wait()
             raise ConnectionAbortedError
 
+    def record_hang(self, connection):
+        with self.lock:
+            self.hanging = [*filter(is_open, self.hanging), connection]
+            self.most_hanging = max(self.most_hanging, len(self.hanging))
+
     def join_race(self, route):
         """Returns the current race if this request takes part in it, and whether the request is the first."""
         with self.lock:
@@ -133,13 +150,16 @@ class Network:
             fault.fired += 1
             return fault, fault.fired == 1
 
-    def record(self, route, response, body, connection):
+    def record(self, route, response, body, connection, is_optional):
         with self.lock:
             if response.headers.get_content_type() == "application/problem+json":
-                self.problems[json.loads(body)["code"]] += 1
+                code = json.loads(body)["code"]
+                self.problems[code] += 1
+                self.optional_rejections += is_optional and code == "quota"
             elif route == "leases" and response.status < 300:
                 grant = json.loads(body)
                 self.delivered.append(range(int(grant["first"]), int(grant["last"]) + 1, int(grant["increment"])))
+                self.delivered_by_name[grant["sequence"]].append(self.delivered[-1])
                 self.last_lease_connection = connection
 
 
@@ -222,6 +242,7 @@ class Handler(BaseHTTPRequestHandler):
                 self.end_headers()
                 return
             if fault.kind == "hang":
+                network.record_hang(self.connection)
                 fault.healed.wait()
             raise ConnectionAbortedError
         with closing(http.client.HTTPConnection(proxy.target)) as node:
@@ -234,7 +255,7 @@ class Handler(BaseHTTPRequestHandler):
             fault.healed.wait()
         if is_first:
             race.first_may_reply.wait()
-        network.record(route, response, body, self.number)
+        network.record(route, response, body, self.number, "Highwater-Optional" in self.headers)
         self.send_response_only(response.status)
         for name, value in response.getheaders():
             if name.lower() not in ("content-length", "transfer-encoding"):

@@ -46,6 +46,7 @@ class Scenario:
     reserve_variable: str | None = None
     dns: str | None = None
     only: str | None = None
+    long: bool = False
     workers: list = field(default_factory=list)
 
     def __post_init__(self):
@@ -105,11 +106,11 @@ def load_scenarios(capabilities):
             yield Scenario(file.stem, name, workers=list(workers), **fields)
 
 
-def passes(scenario, cluster, command):
+def passes(scenario, cluster, command, outage_words):
     """Runs the scenario and prints its result."""
     started = time.monotonic()
     with Case() as case:
-        run = Run(case, scenario, cluster, command)
+        run = Run(case, scenario, cluster, command, outage_words)
         place = "the start"
         try:
             for number, step in enumerate(scenario.steps, 1):
@@ -129,11 +130,12 @@ def main():
     parser.add_argument("client", choices=CLIENTS)
     parser.add_argument("filter", nargs="?", default="", help="run only scenarios whose FILE.NAME contains this")
     parser.add_argument("--part", default="1/1", metavar="K/N", help="run every Nth scenario, from the Kth on")
+    parser.add_argument("--long", action="store_true", help="run the long scenarios instead of the others")
     arguments = parser.parse_args()
     part, parts = map(int, arguments.part.split("/"))
     client = CLIENTS[arguments.client]
     scenarios = [scenario for scenario in load_scenarios(client.capabilities) if arguments.filter in str(scenario)]
-    scenarios = scenarios[part - 1 :: parts]
+    scenarios = [scenario for scenario in scenarios if scenario.long == arguments.long][part - 1 :: parts]
     if not scenarios:
         parser.error(f"no scenario matches {arguments.filter!r}")
     results = []
@@ -146,7 +148,8 @@ def main():
             elif scenario.only not in (None, arguments.client):
                 print(f"n/a  {scenario} runs only with {scenario.only}")
             else:
-                results.append(passes(scenario, shared_cluster(scenario.nodes, *scenario.serve), command))
+                cluster = shared_cluster(scenario.nodes, *scenario.serve)
+                results.append(passes(scenario, cluster, command, client.outage_words))
     print(f"{arguments.client}: {sum(results)} of {len(results)} scenarios passed")
     return 0 if all(results) else 1
 

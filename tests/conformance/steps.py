@@ -8,7 +8,7 @@ import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from functools import cached_property
+from functools import cached_property, partial
 
 import demand
 import order
@@ -16,6 +16,7 @@ import resolver
 from clients import Driver, DriverExited
 from cluster import Member
 from ledger import Ledger
+from names import Names
 from nodes import PATIENCE, cli, wait_until
 from proxy import Fault, Network
 
@@ -44,11 +45,12 @@ def error_name(reply):
 class Run:
     """A scenario's own sequence, token, proxies and driver, on a cluster that it shares."""
 
-    def __init__(self, case, scenario, cluster, command, owner=None):
+    def __init__(self, case, scenario, cluster, command, outage_words, owner=None):
         """Uses the sequence and token of `owner`, if that is given."""
         self.case = case
         self.scenario = scenario
         self.command = command
+        self.outage_words = outage_words
         self.name = (owner or scenario).name
         self.directory = case.directory()
         self.cluster = cluster
@@ -68,11 +70,13 @@ class Run:
         self.ledger = Ledger(self.network.delivered)
         self.calls = []
         self.workers = [
-            Run(case, each, cluster, command, self if each.shares_sequence else None) for each in scenario.workers
+            Run(case, each, cluster, command, outage_words, self if each.shares_sequence else None)
+            for each in scenario.workers
         ]
 
     def create_token(self):
         token = {"scope": f"lease:{self.name}", **self.scenario.token}
+        token["scope"] = token["scope"].format(name=self.name)
         self.cli("token", "create", self.name, "--out", self.token_file, *flags(token))
 
     def cli(self, *arguments):
@@ -228,38 +232,44 @@ class Run:
         with ThreadPoolExecutor(len(self.workers)) as pool:
             list(pool.map(work, self.workers))
 
-    def do_use(self, count, every_ms, growth=0, without_read_ms=None):
+    def do_use(self, count, every_ms, batch=1, growth=0, without_read_ms=None):
         read = self.network.sequence_read
-        seconds = without_read_ms / 1000 if without_read_ms else PATIENCE
-        self.rounds = demand.run(self.do_next, count, growth, every_ms / 1000, seconds, read)
+        read.clear()
+        period = every_ms / 1000
+        seconds = without_read_ms / 1000 if without_read_ms else PATIENCE + period
+        self.rounds = demand.run(partial(self.do_next, batch=batch), count, growth, period, seconds, read)
         if without_read_ms:
-            assert not read.is_set(), "the handle read its sequence"
+            self.do_has_not_read()
         else:
-            assert read.is_set(), "the handle never read its sequence, so it has no reserve"
+            assert read.wait(PATIENCE), "the handle never read its sequence, so it has no reserve"
 
-    def use_until(self, condition):
-        """Takes single ids, because a handle refills only during a call. Returns whether the condition became true."""
+    def do_has_not_read(self):
+        assert not self.network.sequence_read.is_set(), "the handle read its sequence"
+
+    def use_until(self, condition, calls=True):
+        """Takes single ids, because only a call retries a failed refill. Returns whether the condition became true."""
         give_up = time.monotonic() + PATIENCE
         while not condition():
             if time.monotonic() > give_up:
                 return False
-            self.do_next()
+            if calls:
+                self.do_next()
             time.sleep(0.1)
         return True
 
-    def do_await_reserve(self, seconds=None, ids=None):
+    def do_await_reserve(self, seconds=None, ids=None, calls=True):
         self.reserve = ids or math.ceil(demand.lowest_rate(self.rounds) * seconds)
-        is_buffered = self.use_until(lambda: self.ledger.unused() >= self.reserve)
+        is_buffered = self.use_until(lambda: self.ledger.unused() >= self.reserve, calls)
         assert is_buffered, f"the handle holds {self.ledger.unused()} ids instead of {self.reserve}"
 
-    def do_take_reserve(self, within_ms=0):
+    def do_take_reserve(self, within_ms=0, batch=1):
         leases = self.network.leases
         leases_before = len(leases)
         began = time.monotonic()
         parts = 20
         for part in range(parts):
-            # No node runs, so a call that waits for a refill fails.
-            reply = self.take(len(range(part, self.reserve, parts)))
+            # No lease succeeds, so a call that waits for a refill fails.
+            reply = self.take(len(range(part, self.reserve // batch, parts)), batch)
             assert not error_name(reply), f"the reserve of {self.reserve} ids ran out: {reply['error']}"
             time.sleep(within_ms / 1000 / parts)
         wait_until(lambda: len(leases) > leases_before)
@@ -276,6 +286,36 @@ class Run:
             assert len(warnings()) == 1 and says in warnings()[0], f"the client logged {warnings()}"
         else:
             assert not warnings(), f"the client logged {warnings()}"
+
+    def do_leased(self, times_used_max):
+        used = len(self.ledger.ids)
+        leased = used + self.ledger.unused()
+        assert leased <= times_used_max * used, f"the handle leased {leased} ids, and returned {used}"
+
+    def do_logged_outage(self, event):
+        if not self.outage_words:
+            return
+        start, end = (re.escape(words.format(name=self.name)) for words in self.outage_words)
+
+        def events():
+            return [found.lastgroup for found in re.finditer(f"(?P<start>{start})|(?P<end>{end})", self.read_log())]
+
+        assert self.use_until(lambda: events()[-1:] == [event], calls=event == "end"), f"the client logged {events()}"
+        # On a busy machine, a refill can also time out while the nodes run. That is another outage.
+        logged = events()
+        assert set(logged[::2]) == {"start"} and "start" not in logged[1::2], f"the client logged {logged}"
+
+    def do_open_names(self, count):
+        self.names = Names(self, count)
+
+    def do_await_reserves_of_names(self, rounds_max):
+        self.names.await_reserves(rounds_max)
+
+    def do_take_from_names(self, batch):
+        self.names.take_from_each(batch)
+
+    def do_hung(self, at_most):
+        assert 0 < self.network.most_hanging <= at_most, f"{self.network.most_hanging} requests hung concurrently"
 
     def do_idle(self, ms):
         time.sleep(ms / 1000)

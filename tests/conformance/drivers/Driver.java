@@ -10,8 +10,10 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Locale;
+import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -22,6 +24,8 @@ import java.util.regex.Pattern;
 
 /** The driver of the Java client. It cannot change a sequence, so changes use the CLI and then {@code discard}. */
 public final class Driver {
+    private final Map<String, Sequence> others = new HashMap<>();
+    private String openRequest;
     private HighwaterClient client;
     private Sequence handle;
     private List<String> cliOptions;
@@ -52,7 +56,9 @@ public final class Driver {
             case "retire" -> change("retire", handle.name());
             case "discard" -> handle.discard();
             case "next" -> {
-                return next(number(request, "callers"), number(request, "calls"), number(request, "batch"));
+                String name = field(request, "sequence");
+                Sequence source = name == null ? handle : others.computeIfAbsent(name, this::openHandle);
+                return next(source, number(request, "callers"), number(request, "calls"), number(request, "batch"));
             }
             case "lease" -> {
                 String key = field(request, "key");
@@ -73,24 +79,29 @@ public final class Driver {
         var builder = HighwaterClient.builder().nodes(urls).tokenFile(Path.of(tokenFile)).deadline(deadline);
         String clusterId = field(request, "cluster_id");
         client = (clusterId == null ? builder : builder.clusterId(clusterId)).build();
-        Sequence.Builder settings = client.sequenceBuilder(field(request, "sequence"));
-        if (field(request, "max_age_ms") != null) {
-            settings.maxAge(Duration.ofMillis(number(request, "max_age_ms")));
-        }
-        if (field(request, "reserve_ms") != null) {
-            settings.reserve(Duration.ofMillis(number(request, "reserve_ms")));
-        }
-        handle = settings.build();
+        openRequest = request;
+        handle = openHandle(field(request, "sequence"));
         cliOptions = List.of("--url", urls, "--token-file", tokenFile, "--timeout", deadline.toMillis() + "ms");
     }
 
-    private String next(int callers, int calls, int batch) throws Exception {
+    private Sequence openHandle(String name) {
+        Sequence.Builder settings = client.sequenceBuilder(name);
+        if (field(openRequest, "max_age_ms") != null) {
+            settings.maxAge(Duration.ofMillis(number(openRequest, "max_age_ms")));
+        }
+        if (field(openRequest, "reserve_ms") != null) {
+            settings.reserve(Duration.ofMillis(number(openRequest, "reserve_ms")));
+        }
+        return settings.build();
+    }
+
+    private String next(Sequence source, int callers, int calls, int batch) throws Exception {
         var failure = new AtomicReference<HighwaterException>();
         Callable<List<String>> caller = () -> {
             var ids = new ArrayList<String>();
             try {
                 for (int call = 0; call < calls; call++) {
-                    for (long id : batch == 1 ? new long[] {handle.getAsLong()} : handle.nextIds(batch)) {
+                    for (long id : batch == 1 ? new long[] {source.getAsLong()} : source.nextIds(batch)) {
                         ids.add("\"" + id + "\"");
                     }
                 }

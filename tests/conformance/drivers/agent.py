@@ -37,26 +37,26 @@ class Driver:
     def connect(self):
         return closing(http.client.HTTPConnection(self.address))
 
-    def post(self, agent, route, headers=()):
-        agent.request("POST", f"/v1/sequences/{self.name}/{route}", headers=dict(headers))
+    def post(self, agent, route, headers=(), sequence=None):
+        agent.request("POST", f"/v1/sequences/{sequence or self.name}/{route}", headers=dict(headers))
         response = agent.getresponse()
         body = json.load(response)
         if response.status >= 300:
             raise Problem(body)
         return body
 
-    def take(self, calls, batch):
+    def take(self, calls, batch, sequence):
         ids = []
         try:
             with self.connect() as agent:
                 for _ in range(calls):
-                    ids += self.post(agent, f"next?count={batch}")["ids"]
+                    ids += self.post(agent, f"next?count={batch}", sequence=sequence)["ids"]
         except Problem as problem:
             return ids, problem.describe()
         return ids, None
 
-    def next(self, calls, batch, callers):
-        return in_threads(callers, lambda: self.take(calls, batch))
+    def next(self, calls, batch, callers, sequence=None):
+        return in_threads(callers, lambda: self.take(calls, batch, sequence))
 
     def lease(self, count, key):
         with self.connect() as agent:

@@ -5,7 +5,7 @@ import { Client, Fenced, Refused, Unavailable, UnknownOutcome } from "highwater-
 
 const KINDS = { refused: Refused, unavailable: Unavailable, unknown: UnknownOutcome, fenced: Fenced };
 
-let client, handle, name;
+let client, handle, name, options;
 
 function describe(error) {
   const kind = Object.keys(KINDS).find((key) => error instanceof KINDS[key]);
@@ -13,11 +13,11 @@ function describe(error) {
   return { kind, outcome: error.outcome, code: error.code, text: error.message };
 }
 
-async function take(calls, batch) {
+async function take(source, calls, batch) {
   const ids = [];
   try {
     for (let call = 0; call < calls; call++) {
-      ids.push(...(batch === 1 ? [await handle.nextId()] : await handle.nextIds(batch)));
+      ids.push(...(batch === 1 ? [await source.nextId()] : await source.nextIds(batch)));
     }
   } catch (error) {
     return { ids, error: describe(error) };
@@ -29,13 +29,12 @@ const operations = {
   open({ urls, sequence, deadline_ms: deadlineMs, token_file: tokenFile, cluster_id: clusterId, ...settings }) {
     client = new Client(urls, { deadlineMs, tokenFile, clusterId: clusterId ?? undefined });
     name = sequence;
-    handle = client.sequence(name, {
-      maxAgeMs: settings.max_age_ms ?? undefined,
-      reserveMs: settings.reserve_ms ?? undefined,
-    });
+    options = { maxAgeMs: settings.max_age_ms ?? undefined, reserveMs: settings.reserve_ms ?? undefined };
+    handle = client.sequence(name, options);
   },
-  async next({ calls, batch, callers }) {
-    const results = await Promise.all(Array.from({ length: callers }, () => take(calls, batch)));
+  async next({ calls, batch, callers, sequence }) {
+    const source = sequence ? client.sequence(sequence, options) : handle;
+    const results = await Promise.all(Array.from({ length: callers }, () => take(source, calls, batch)));
     return { ids: results.map(({ ids }) => ids.map(String)), error: results.find(({ error }) => error)?.error };
   },
   async lease({ count, key }) {

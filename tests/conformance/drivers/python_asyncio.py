@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+from functools import partial
 
 import highwater
 import highwater.aio
@@ -16,19 +17,21 @@ class Driver:
         max_age = None if max_age_ms is None else max_age_ms / 1000
         reserve = None if reserve_ms is None else reserve_ms / 1000
         self.name = sequence
-        self.handle = self.client.sequence(sequence, max_age=max_age, reserve=reserve)
+        self.open_handle = partial(self.client.sequence, max_age=max_age, reserve=reserve)
+        self.handle = self.open_handle(sequence)
 
-    async def take(self, calls, batch):
+    async def take(self, calls, batch, sequence=None):
+        handle = self.open_handle(sequence) if sequence else self.handle
         ids = []
         try:
             for _ in range(calls):
-                ids += [await self.handle.next_id()] if batch == 1 else await self.handle.next_ids(batch)
+                ids += [await handle.next_id()] if batch == 1 else await handle.next_ids(batch)
         except highwater.HighwaterError as error:
             return ids, describe_library_error(error)
         return ids, None
 
-    async def next(self, calls, batch, callers):
-        return merge(await asyncio.gather(*(self.take(calls, batch) for _ in range(callers))))
+    async def next(self, calls, batch, callers, sequence=None):
+        return merge(await asyncio.gather(*(self.take(calls, batch, sequence) for _ in range(callers))))
 
     async def fork(self, calls):
         return in_child(lambda: merge([asyncio.run(self.take(calls, 1))]))

@@ -1,5 +1,7 @@
 """The driver of `highwater.Client`."""
 
+from functools import partial
+
 import highwater
 from shared import describe_library_error, in_child, in_threads, merge, serve
 
@@ -10,19 +12,21 @@ class Driver:
         max_age = None if max_age_ms is None else max_age_ms / 1000
         reserve = None if reserve_ms is None else reserve_ms / 1000
         self.name = sequence
-        self.handle = self.client.sequence(sequence, max_age=max_age, reserve=reserve)
+        self.open_handle = partial(self.client.sequence, max_age=max_age, reserve=reserve)
+        self.handle = self.open_handle(sequence)
 
-    def take(self, calls, batch):
+    def take(self, calls, batch, sequence=None):
+        handle = self.open_handle(sequence) if sequence else self.handle
         ids = []
         try:
             for _ in range(calls):
-                ids += [self.handle.next_id()] if batch == 1 else self.handle.next_ids(batch)
+                ids += [handle.next_id()] if batch == 1 else handle.next_ids(batch)
         except highwater.HighwaterError as error:
             return ids, describe_library_error(error)
         return ids, None
 
-    def next(self, calls, batch, callers):
-        return in_threads(callers, lambda: self.take(calls, batch))
+    def next(self, calls, batch, callers, sequence=None):
+        return in_threads(callers, lambda: self.take(calls, batch, sequence))
 
     def fork(self, calls):
         return in_child(lambda: merge([self.take(calls, 1)]))

@@ -1,5 +1,6 @@
 //! The conformance driver of the Rust client. It is part of the `system` test binary.
 
+use std::collections::HashMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
 use std::{io, process, thread};
@@ -29,6 +30,7 @@ enum Request {
         calls: u32,
         batch: u32,
         callers: u32,
+        sequence: Option<String>,
     },
     Fork {
         calls: u32,
@@ -56,16 +58,9 @@ pub(super) fn serve() {
         builder = builder.cluster_id(id);
     }
     let client = builder.build().unwrap();
-    let mut handle = client.sequence_builder(&open.sequence);
-    if let Some(max_age) = open.max_age_ms {
-        handle = handle.max_age(Duration::from_millis(max_age));
-    }
-    let handle = match open.reserve_ms {
-        Some(reserve) => handle
-            .open_with_reserve(Duration::from_millis(reserve))
-            .unwrap(),
-        None => handle.open().unwrap(),
-    };
+    let (max_age_ms, reserve_ms) = (open.max_age_ms, open.reserve_ms);
+    let handle = open_handle(&client, &open.sequence, max_age_ms, reserve_ms);
+    let mut others: HashMap<String, Sequence> = HashMap::new();
     // The worker thread drives the client's connections between requests.
     let mut runtime = Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
@@ -77,7 +72,19 @@ pub(super) fn serve() {
                 calls,
                 batch,
                 callers,
+                sequence: None,
             } => Ok(next(&handle, calls, batch, callers)),
+            Request::Next {
+                calls,
+                batch,
+                callers,
+                sequence: Some(sequence),
+            } => {
+                let other = others
+                    .entry(sequence)
+                    .or_insert_with_key(|key| open_handle(&client, key, max_age_ms, reserve_ms));
+                Ok(next(other, calls, batch, callers))
+            }
             Request::Fork { calls } => {
                 reply_from_child(|| next(&handle, calls, 1, 1));
                 continue;
@@ -108,6 +115,24 @@ pub(super) fn serve() {
         };
         let reply = reply.unwrap_or_else(|error| json!({"error": describe(&error)}));
         println!("{reply}");
+    }
+}
+
+fn open_handle(
+    client: &Client,
+    name: &str,
+    max_age_ms: Option<u64>,
+    reserve_ms: Option<u64>,
+) -> Sequence {
+    let mut handle = client.sequence_builder(name);
+    if let Some(max_age) = max_age_ms {
+        handle = handle.max_age(Duration::from_millis(max_age));
+    }
+    match reserve_ms {
+        Some(reserve) => handle
+            .open_with_reserve(Duration::from_millis(reserve))
+            .unwrap(),
+        None => handle.open().unwrap(),
     }
 }
 

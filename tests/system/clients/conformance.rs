@@ -10,7 +10,7 @@ use crate::support::settings;
 
 const RUNNER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/conformance/run.py");
 
-fn assert_conforms(client: &str, part: &str) {
+fn assert_conforms(client: &str, selection: &str) {
     // The runner starts this binary again as the Rust client's driver.
     if env::var_os("HIGHWATER_TEST_IS_DRIVER").is_some() {
         // The runner checks the client's warnings.
@@ -19,7 +19,7 @@ fn assert_conforms(client: &str, part: &str) {
     }
     // The runner limits each of its waits, and prints each result as soon as it is known.
     let status = Command::new("python3")
-        .args([RUNNER, client, "--part", part])
+        .args([RUNNER, client, selection])
         .env("HIGHWATER_TEST_PROGRAM", settings::program().path)
         .env("HIGHWATER_TEST_RUST_DRIVER", env::current_exe().unwrap())
         .status();
@@ -27,20 +27,26 @@ fn assert_conforms(client: &str, part: &str) {
     assert!(status.unwrap().success(), "see the runner's output");
 }
 
-/// Defines two tests per client, so that each stays well within the time limit of a test.
+/// Defines three tests per client, so that each stays within the time limit of a test.
 macro_rules! clients {
     ($($(#[$attribute:meta])? $client:ident,)*) => {$(
         mod $client {
             #[test]
             $(#[$attribute])?
             fn passes_odd_scenarios() {
-                super::assert_conforms(stringify!($client), "1/2");
+                super::assert_conforms(stringify!($client), "--part=1/2");
             }
 
             #[test]
             $(#[$attribute])?
             fn passes_even_scenarios() {
-                super::assert_conforms(stringify!($client), "2/2");
+                super::assert_conforms(stringify!($client), "--part=2/2");
+            }
+
+            #[test]
+            #[ignore = "waits for more than 5 minutes: run scripts/test-release"]
+            fn passes_long_scenarios() {
+                super::assert_conforms(stringify!($client), "--long");
             }
         }
     )*};

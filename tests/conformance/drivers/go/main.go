@@ -42,6 +42,8 @@ type reply map[string]any
 type driver struct {
 	client     *highwater.Client
 	sequence   *highwater.Sequence
+	options    highwater.SequenceOptions
+	others     map[string]*highwater.Sequence
 	cliOptions []string
 }
 
@@ -49,31 +51,42 @@ func (d *driver) open(r request) (err error) {
 	timeout := time.Duration(r.DeadlineMs) * time.Millisecond
 	d.cliOptions = []string{"--url", strings.Join(r.URLs, ","), "--token-file", r.TokenFile, "--timeout", fmt.Sprint(r.DeadlineMs, "ms")}
 	d.client, err = highwater.New(highwater.Config{URLs: r.URLs, Timeout: timeout, TokenFile: r.TokenFile, ClusterID: r.ClusterID})
-	var options highwater.SequenceOptions
+	d.others = map[string]*highwater.Sequence{}
 	if r.MaxAgeMs != nil {
-		options.MaxAge = highwater.Age(time.Duration(*r.MaxAgeMs) * time.Millisecond)
+		d.options.MaxAge = highwater.Age(time.Duration(*r.MaxAgeMs) * time.Millisecond)
 	}
 	if r.ReserveMs != nil {
-		options.Reserve = highwater.Outage(time.Duration(*r.ReserveMs) * time.Millisecond)
+		d.options.Reserve = highwater.Outage(time.Duration(*r.ReserveMs) * time.Millisecond)
 	}
 	if err == nil {
-		d.sequence, err = d.client.SequenceWith(r.Sequence, options)
+		d.sequence, err = d.client.SequenceWith(r.Sequence, d.options)
 	}
 	return err
 }
 
-func (d *driver) takeOnce(batch int) ([]uint64, error) {
-	if batch > 1 {
-		return d.sequence.NextBatchUint64(context.Background(), batch)
+// sequenceFor returns the handle that a request names, or the first handle.
+func (d *driver) sequenceFor(r request) (_ *highwater.Sequence, err error) {
+	if r.Sequence == "" {
+		return d.sequence, nil
 	}
-	id, err := d.sequence.NextUint64(context.Background())
+	if d.others[r.Sequence] == nil {
+		d.others[r.Sequence], err = d.client.SequenceWith(r.Sequence, d.options)
+	}
+	return d.others[r.Sequence], err
+}
+
+func takeOnce(sequence *highwater.Sequence, batch int) ([]uint64, error) {
+	if batch > 1 {
+		return sequence.NextBatchUint64(context.Background(), batch)
+	}
+	id, err := sequence.NextUint64(context.Background())
 	return []uint64{id}, err
 }
 
-func (d *driver) take(calls, batch int) ([]string, error) {
+func take(sequence *highwater.Sequence, calls, batch int) ([]string, error) {
 	taken := []string{}
 	for call := 0; call < calls; call++ {
-		ids, err := d.takeOnce(batch)
+		ids, err := takeOnce(sequence, batch)
 		if err != nil {
 			return taken, err
 		}
@@ -85,13 +98,17 @@ func (d *driver) take(calls, batch int) ([]string, error) {
 }
 
 func (d *driver) next(r request) (reply, error) {
+	sequence, err := d.sequenceFor(r)
+	if err != nil {
+		return reply{}, err
+	}
 	ids, errs := make([][]string, r.Callers), make([]error, r.Callers)
 	var callers sync.WaitGroup
 	for caller := range ids {
 		callers.Add(1)
 		go func(caller int) {
 			defer callers.Done()
-			ids[caller], errs[caller] = d.take(r.Calls, r.Batch)
+			ids[caller], errs[caller] = take(sequence, r.Calls, r.Batch)
 		}(caller)
 	}
 	callers.Wait()
