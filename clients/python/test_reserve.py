@@ -550,7 +550,8 @@ class Refills(Simulation):
 
         self.assertEqual(worker.requests, ["read"])
 
-    def test_many_names_take_turns_and_never_delay_a_caller(self) -> None:
+    def worker_with_many_names(self) -> tuple[Worker, list[highwater.Sequence]]:
+        """Returns a worker and its handles, of which 4 have a read in flight. The others wait for a slot."""
         worker = self.worker(HOUR)
         handles = [worker.photos]
         for number in range(30):
@@ -563,10 +564,26 @@ class Refills(Simulation):
         for handle in handles:
             handle.next_ids(10)
         self.assertEqual(len(worker.tasks), 4)
+        return worker, handles
+
+    def test_many_names_take_turns_and_never_delay_a_caller(self) -> None:
+        worker, handles = self.worker_with_many_names()
+
         handles[-1].next_ids(100)
         worker.pass_time(SECOND)
 
         self.assertGreater(min(handle._supply.buffer.left for handle in handles), HOUR / 2)
+
+    def test_closing_client_starts_no_refill_for_handles_that_wait_for_a_slot(self) -> None:
+        worker, _ = self.worker_with_many_names()
+        worker.pass_time(REQUEST_TIME)
+        in_flight = len(worker.tasks)
+        worker.requests.clear()
+
+        worker.client.close()
+        worker.pass_time(SECOND)
+
+        self.assertEqual(len(worker.requests), in_flight)
 
     def test_only_reads_and_top_ups_are_optional_also_after_it_shrinks(self) -> None:
         worker = self.worker(HOUR, max_lease=2000)

@@ -337,7 +337,11 @@ class BaseClient(Generic[Handle]):
 
     async def _close(self) -> dict[str, list[range]]:
         self._fork.check()
-        unused = {handle.name: await handle._close() for handle in list(self._sequences.values())}
+        handles = list(self._sequences.values())
+        # Otherwise the handles that wait for a slot would start refills in turn, and this would wait for each of them.
+        for handle in handles:
+            handle._supply.stop_refills()
+        unused = {handle.name: await handle._close() for handle in handles}
         self._transport.close_idle()
         return unused
 

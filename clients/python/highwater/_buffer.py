@@ -113,6 +113,12 @@ class Buffer:
 
     def take(self, count: int) -> list[int]:
         """Returns `count` ids, or none if there are fewer."""
+        if self._ranges:
+            start, ids, _ = self._ranges[0]
+            offset = self.position - start
+            if offset + count < len(ids):  # most batches end within the oldest range
+                self.position += count
+                return list(ids[offset : offset + count])
         if count > self.left:
             return []
         taken = list(islice(chain.from_iterable(self._unused()), count))

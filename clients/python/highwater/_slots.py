@@ -33,7 +33,9 @@ class Slots:
                     self.release(slot)
         if len(self._expiries) >= _SLOTS:
             self._waiting[weakref.WeakMethod(resume)] = None
-            return None
+            # Other threads may have released their slots just before, and then found the queue empty.
+            if len(self._expiries) >= _SLOTS:
+                return None
         slot = object()
         self._expiries[slot] = expires
         return slot

@@ -134,9 +134,13 @@ class Supply:
         flush_deferred()
         raise self._note_raised(self._cause.add_to(error, began))
 
+    def stop_refills(self) -> None:
+        """Lets no refill follow the one in flight, until the next call."""
+        self._source = None
+
     async def drain(self, source: Source) -> list[range]:
         """Empties the buffer and returns its ids, including those of a refill in flight."""
-        self._source = None  # no refill may follow the one in flight
+        self.stop_refills()
         refill = self._live_refill()
         if refill is not None and refill is not self._last_read:  # a read brings no ids
             await refill.wait(source.deadline())
@@ -257,6 +261,7 @@ class Supply:
         slot = source.slots.acquire(now() + source.deadline() + _QUOTA_PAUSE, self._refill_without_call)
         if slot is None:
             self._demand = 0  # this caller has its ids, so the demand must not cancel the handle's turn
+            self._open_fast_path(self.buffer.left - self._sizer.lead - 1)
             return None
         if plan.kind is Kind.READ:
             self._last_read = self._create_refill(source, partial(self._read_sequence, source), slot)
