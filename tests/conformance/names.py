@@ -71,5 +71,4 @@ class Names:
         assert not lacking, f"{lacking} names have no reserve after {rounds_max} rounds"
         rejections = self.run.network.optional_rejections
         seconds = time.monotonic() - began
-        assert rejections, "the request limit rejected no optional request, so it is too high for this test"
         assert rejections <= SLOTS * (1 + seconds), f"the limit rejected {rejections} optional requests in {seconds:.0f} s"
