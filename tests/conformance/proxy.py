@@ -80,8 +80,8 @@ class Network:
         self.delivered = []  # the ranges in the responses that were passed on
         self.delivered_by_name = defaultdict(list)
         self.optional_rejections = 0  # reads and top-ups that exceeded a quota
-        self.hanging = []  # the connections on which a client waits for a request that hangs
-        self.most_hanging = 0
+        self.hanging = {}  # the sequence of each connection on which a client waits for a request that hangs
+        self.most_hanging = 0  # the highest number of different sequences in `hanging`
         self.accepted = 0  # connections
         self.last_lease_connection = None  # the number of the connection that delivered the latest range
         self.problems = Counter()  # the nodes' error codes
@@ -136,10 +136,11 @@ class Network:
             fault.healed.wait()
             raise ConnectionAbortedError
 
-    def record_hang(self, connection):
+    def record_hang(self, connection, path):
         with self.lock:
-            self.hanging = [*filter(is_open, self.hanging), connection]
-            self.most_hanging = max(self.most_hanging, len(self.hanging))
+            self.hanging = {other: name for other, name in self.hanging.items() if is_open(other)}
+            self.hanging[connection] = path.partition("?")[0].removesuffix("/leases").rpartition("/")[2]
+            self.most_hanging = max(self.most_hanging, len(set(self.hanging.values())))
 
     def join_race(self, route):
         """Returns the current race if this request takes part in it, and whether the request is the first."""
@@ -242,7 +243,7 @@ class Handler(BaseHTTPRequestHandler):
                 self.end_headers()
                 return
             if fault.kind == "hang":
-                network.record_hang(self.connection)
+                network.record_hang(self.connection, self.path)
                 fault.healed.wait()
             raise ConnectionAbortedError
         with closing(http.client.HTTPConnection(proxy.target)) as node:

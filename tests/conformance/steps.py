@@ -315,7 +315,7 @@ class Run:
         self.names.take_from_each(batch)
 
     def do_hung(self, at_most):
-        assert 0 < self.network.most_hanging <= at_most, f"{self.network.most_hanging} requests hung concurrently"
+        assert 0 < self.network.most_hanging <= at_most, f"{self.network.most_hanging} refills hung concurrently"
 
     def do_idle(self, ms):
         time.sleep(ms / 1000)
