@@ -550,6 +550,19 @@ class Refills(Simulation):
 
         self.assertEqual(worker.requests, ["read"])
 
+    def test_rare_calls_keep_their_reserve_while_reads_fail(self) -> None:
+        worker = self.worker(HOUR)
+        for _ in range(3):
+            worker.call(20)
+        worker.reject = lambda request: error_response("denied") if request.is_local else None
+
+        # The first reading lasts for 180 calls. After that, each call starts a read.
+        for _ in range(400):
+            worker.call(20)
+
+        self.assertGreater(worker.requests.count("read"), 10)
+        self.assertGreater(worker.left, HOUR / 20)
+
     def worker_with_many_names(self) -> tuple[Worker, list[highwater.Sequence]]:
         """Returns a worker and its handles, of which 4 have a read in flight. The others wait for a slot."""
         worker = self.worker(HOUR)

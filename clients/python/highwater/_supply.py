@@ -283,10 +283,11 @@ class Supply:
         until = began + source.deadline() - min(source.deadline() / 10, 0.1)
 
         async def run() -> None:
-            has_succeeded = False
+            may_continue = False
             try:
                 rejection = await work(refill, until)
-                has_succeeded = rejection is None
+                # If calls are rare, each one starts a read, so none would start a lease after a failed read.
+                may_continue = rejection is None or refill is self._last_read
                 if rejection is not None and rejection.code == "quota":
                     refill.finish(None)  # no caller waits for the pause
                     await source.scheduler.sleep(_QUOTA_PAUSE)
@@ -295,7 +296,7 @@ class Supply:
             finally:
                 source.slots.release(slot)
             if self._reserve.exceeds_lead:
-                self._continue_after(source, has_succeeded)
+                self._continue_after(source, may_continue)
 
         refill: Task[None] = source.scheduler.create_task(run)
         # `drain` reads both fields without the lock, so nothing is computed between the assignments.
@@ -308,13 +309,13 @@ class Supply:
             self._failure = None  # its cause may be gone, and this refill finds out
         return refill
 
-    def _continue_after(self, source: Source, has_succeeded: bool) -> None:
+    def _continue_after(self, source: Source, may_continue: bool) -> None:
         """Starts the next refills. If each call leaves the buffer low, calls would start only ranges, and no reserve."""
         source.fork.check()  # a log handler may have forked
         if must_bypass_patch():
             return
         # This handle goes first, so that it has its top-up before another handle's read.
-        if has_succeeded:
+        if may_continue:
             self._refill_without_call()
         source.slots.resume_waiting()
 
