@@ -70,8 +70,8 @@ def rust(_directory):
 
 
 CAPABILITIES = {"fork", "atomic_batches", "unsigned_ids", "variables"}
-AGENT_OUTAGE = OutageWords("the reserve of {name} covers", "works again")
-NODE_OUTAGE = OutageWords("the reserve of {name} covers", "works again")
+AGENT_OUTAGE = OutageWords("the reserve of {name} covers", "the refill of {name} works again")
+NODE_OUTAGE = OutageWords("cannot refill sequence {name}; its reserve has", "refills of sequence {name} succeed again")
 CLIENTS = {
     "rust": Client(rust, {"fork", "unsigned_ids"}),
     "agent": Client(python("agent.py"), {"unsigned_ids", "variables"}, AGENT_OUTAGE),

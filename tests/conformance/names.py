@@ -1,6 +1,7 @@
 """Uses many sequences through one client, whose token has a request limit."""
 
 import http.client
+import random
 import time
 from contextlib import closing
 
@@ -60,7 +61,8 @@ class Names:
         began = time.monotonic()
         time.sleep(PAUSE_SECONDS)
         for round in range(rounds_max):
-            for number, name in enumerate(self.names, 1):
+            # In a fixed order, the limit would be reached at the same names in each round.
+            for number, name in enumerate(random.Random(round).sample(self.names, len(self.names)), 1):
                 name.take()
                 if number % CALLS_PER_NEW_NAME == 0:
                     Name(self.run, f"new_{round}_{number}").take()
