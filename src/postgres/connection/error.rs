@@ -24,6 +24,8 @@ pub(crate) enum AddressError {
     UnknownOptionAfterPassword,
     #[error("{0} is not supported: remove it, if the connection does not need it")]
     Unsupported(&'static str),
+    #[error("{0} is not supported: replace it with sslmode=require, or PGSSLMODE=require")]
+    RequireSsl(&'static str),
     #[error("invalid {name}: expected {expected}")]
     InvalidValue {
         name: &'static str,

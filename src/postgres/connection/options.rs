@@ -138,6 +138,10 @@ impl Options {
     }
 
     pub(super) fn reject_unsupported(&self) -> Result<(), AddressError> {
+        // Removing this option would permit plaintext, so its error names the replacement.
+        if self.get("requiressl") == Some("1") {
+            return Err(AddressError::RequireSsl(self.name("requiressl")));
+        }
         for (key, _, harmless) in UNSUPPORTED {
             if self.get(key).is_some_and(|text| !harmless.contains(&text)) {
                 return Err(AddressError::Unsupported(self.name(key)));

@@ -126,6 +126,7 @@ fn invalid_address_is_rejected_without_its_password() {
         ("host=a,b hostaddr=::1", "one address per host"),
         ("connect_timeout=1s", "an integer"),
         ("sslpassword=secret", "not supported"),
+        ("requiressl=1", "replace it with sslmode=require"),
     ] {
         User::new().assert_rejects(text, expected);
     }

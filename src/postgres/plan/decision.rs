@@ -22,7 +22,7 @@ use crate::postgres::record::SharedSettings;
 
 use crate::postgres::rules;
 
-/// The `max_lease` of a new sequence. A reserve is one range, so this covers 15 minutes of 80,000
+/// The `max_lease` of a new sequence. One lease fills a reserve, so this covers 15 minutes of 80,000
 /// inserts per second. It also shows that `convert` has created a sequence.
 const LARGEST_RESERVE: u64 = 100_000_000;
 
