@@ -18,7 +18,19 @@ pub(crate) fn headlines(run: &Run) -> String {
             "PostgreSQL inserts with the column default",
             run.parts.get(&Part::Shards).and_then(shards::headline),
         ),
-        ("Failover after the leader crashes", failover(run)),
+        (
+            "Failover after the leader's process crashes",
+            failover(run, Failure::Crash, Subject::EtcdPut, "etcd"),
+        ),
+        (
+            "Failover after the silent loss of the leader",
+            failover(
+                run,
+                Failure::Silence,
+                Subject::EtcdTuned,
+                "etcd with the same timeouts",
+            ),
+        ),
     ];
     let mut rows = vec![row(["Measurement", "Result"])];
     for (name, figure) in headlines {
@@ -48,13 +60,13 @@ fn buffer(run: &Run) -> Option<String> {
     ))
 }
 
-fn failover(run: &Run) -> Option<String> {
+fn failover(run: &Run, failure: Failure, other: Subject, name: &str) -> Option<String> {
     let results = run.parts.get(&Part::Failover)?;
     let median = |subject| {
-        let outage = outage(results, Failure::Crash, subject)?;
+        let outage = outage(results, failure, subject)?;
         Some(number(outage.median))
     };
     let own = median(Subject::Highwater)?;
-    let etcd = median(Subject::EtcdPut)?;
-    Some(format!("{own} ms (etcd: {etcd} ms)"))
+    let others = median(other)?;
+    Some(format!("{own} ms ({name}: {others} ms)"))
 }

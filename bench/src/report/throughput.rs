@@ -38,7 +38,8 @@ pub(super) fn rates(results: &Results) -> String {
     let rows = by_concurrency(results, ["System", "Stored on"], labels, |work| {
         Some(results.spread(work, rate)?.written(number))
     });
-    let table = captioned("Each cell is in grants per second.", &rows);
+    let caption = format!("Each cell is in grants per second.\n{}", durations(results));
+    let table = captioned(&caption, &rows);
     format!("{table}\n![Grants per second by concurrency](../benchmarks.svg)\n")
 }
 
@@ -53,8 +54,24 @@ pub(super) fn latencies(results: &Results) -> String {
             Some(format!("{} / {}", number(p50), number(p99)))
         },
     );
-    let caption = "Each cell is p50 / p99 in milliseconds.";
-    captioned(caption, &rows)
+    let durations = durations(results);
+    let caption = format!("Each cell is p50 / p99 in milliseconds.\n{durations}");
+    captioned(&caption, &rows)
+}
+
+/// States how long the load of each row lasts.
+fn durations(results: &Results) -> String {
+    let is_long = |subject: &Subject| Subject::HEADLINE_PAIRS.as_flattened().contains(subject);
+    let subjects = results.published_subjects().into_iter().filter(is_long);
+    let titles: Vec<_> = subjects
+        .map(|subject| format!("\"{}\"", subject.title()))
+        .collect();
+    format!(
+        "A load lasts {} s in these rows: {}.\nIn the other rows, it lasts {} s.",
+        results.about.headline_secs,
+        titles.join(", "),
+        results.about.seconds(1),
+    )
 }
 
 /// Returns the distinct loads that match `kind`, in sample order.
