@@ -17,6 +17,18 @@ async fn assert_passes_on_newest(tests: &str) {
     assert_unittest_passes(Path::new(TESTS), tests, &[programs]).await;
 }
 
+#[tokio::test]
+#[ignore = "tests another PostgreSQL: run scripts/test-release"]
+async fn check_passes_after_a_major_upgrade() {
+    assert_passes("test_damage.MajorUpgrade").await;
+}
+
+#[tokio::test]
+#[ignore = "extends the random damage: run scripts/test-release"]
+async fn check_fails_or_shards_work_after_each_kind_of_damage() {
+    assert_passes("test_damage.EachDamage").await;
+}
+
 /// Defines two tests for each `unittest` name: one for the system's PostgreSQL, which gets the
 /// attribute, and a release test for the newest.
 macro_rules! postgres_tests {
@@ -57,6 +69,8 @@ postgres_tests! {
     convert_finishes_after_a_kill_at_each_step: "test_interruptions.Interruptions",
     check_accounts_for_sequences_objects_and_shards: "test_check",
     check_fails_or_damaged_shards_work: "test_damage.RandomDamage",
+    #[ignore = "extends the random damage: run scripts/test-release"]
+    check_fails_or_damaged_shards_work_with_more_seeds: "test_damage.MoreSeeds",
     harmless_events_do_not_fail_check: "test_damage.HarmlessEvents",
     native_sequences_get_ranges: "test_native.Ranges",
     native_ranges_are_checked_and_renewed: "test_native.Defects",

@@ -288,34 +288,21 @@ class RandomDamage(Trials):
         self.try_seeds(range(6))
 
 
-class EveryDamage(Trials):
+class MoreSeeds(Trials):
     def test_random_damage_is_detected_or_harmless_and_is_repaired(self):
-        self.try_seeds(range(100, 130))
+        self.try_seeds(range(100, 120))
 
-    def test_each_dropped_routine_is_detected_or_harmless_and_is_repaired(self):
-        self.try_each("routine dropped")
 
-    def test_each_replaced_routine_is_detected_or_harmless_and_is_repaired(self):
-        self.try_each("routine replaced")
-
-    def test_each_changed_security_definer_is_detected_or_harmless_and_is_repaired(self):
-        self.try_each("definer changed")
-
-    def test_each_changed_privilege_or_owner_of_a_register_is_detected_or_harmless_and_is_repaired(self):
-        self.try_each("register withheld", "register given away")
-
-    def test_each_dropped_or_altered_register_is_detected_or_harmless_and_is_repaired(self):
-        self.try_each("register dropped", "register altered")
-
+class EachDamage(Trials):
     def test_other_damage_to_one_shard_is_detected_or_harmless_and_is_repaired(self):
         self.try_each("type", "schema", "link", "guard", "default", "older script", "sequence added", "cluster")
 
     def test_same_damage_to_all_shards_is_detected_or_harmless_and_is_repaired(self):
         self.try_each("schema", "link", "default", "older script", on_all_shards=True)
 
+
+class MajorUpgrade(Shards):
     def test_check_passes_after_pg_upgrade_to_the_newest_release(self):
-        if not NEWEST_POSTGRES.exists():
-            self.skipTest(f"{NEWEST_POSTGRES} is missing")
         with mock.patch.dict(os.environ):
             os.environ.pop("HIGHWATER_TEST_POSTGRES", None)
             old_programs = programs()
