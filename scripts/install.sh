@@ -154,6 +154,7 @@ download_system_tools() {
 install_release_tools() {
     step "rclone" install_rclone
     step "newest PostgreSQL" install_newest_postgres
+    step "MySQL" install_mysql
     step "release packages" install_release_packages
     step "kubernetes" install_kubernetes
     step "containers" install_container_tools
@@ -334,6 +335,11 @@ install_rclone() {
 # Installs the newest PostgreSQL, on which the column default is tested in addition to Debian's.
 install_newest_postgres() {
     install_conda "$TOOLS/postgres/bin/initdb" postgres 'postgresql>=18'
+}
+
+# Installs MySQL, on which the recipe for AUTO_INCREMENT is tested in addition to Debian's MariaDB.
+install_mysql() {
+    install_conda "$TOOLS/mysql/bin/mysqld" mysql mysql-{server,client}=8.4
 }
 
 # The virtual environment with the Python linters, build tools, and the frameworks and servers that

@@ -19,7 +19,9 @@ use crate::support::node::{Node, run_to_exit, serve_args, wait_until_ready, with
 use crate::support::protocols::address;
 
 const TICKETS: &str = "MySQL ticket table";
-const AUTO_INCREMENT: &str = "MySQL AUTO_INCREMENT column";
+const AUTO_INCREMENT: &str = "AUTO_INCREMENT with a pause";
+/// The tests in `tests/system/mysql` run this recipe.
+const BANDS: &str = "MySQL AUTO_INCREMENT column";
 const DUMP: &str = "Import a dump";
 const TENANTS: &str = "Counter rows per tenant";
 const SHORT_DECIMALS: &str = "Decimal keys without trailing zeros";
@@ -245,6 +247,7 @@ fn every_recipe_is_tested() {
     assert_eq!(
         found,
         [
+            AUTO_INCREMENT,
             TENANTS,
             SHORT_DECIMALS,
             APPLICATION,
@@ -252,7 +255,7 @@ fn every_recipe_is_tested() {
             LEAF,
             MARGIN_REFERENCE,
             MARGIN,
-            AUTO_INCREMENT,
+            BANDS,
             TICKETS,
             SEQUENCES,
             REDIS,

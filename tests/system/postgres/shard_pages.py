@@ -1,6 +1,4 @@
-"""Reads the commands and recipes of the two pages about shards."""
-
-import re
+"""The text of the two pages about shards."""
 
 from tools import ROOT
 
@@ -11,32 +9,3 @@ RELEASED_RETURN = """
     CREATE SEQUENCE photos_id_seq START 2000001 INCREMENT 2 OWNED BY photos.id;
     GRANT USAGE ON SEQUENCE photos_id_seq TO app;
     ALTER TABLE photos ALTER id SET DEFAULT nextval('photos_id_seq')"""
-
-
-def section(page, heading):
-    """Returns the text below the heading that starts with these words."""
-    return re.split(r"\n##+ ", page.split(f"## {heading}", 1)[1])[0]
-
-
-def block(page, heading, language="sql"):
-    """Returns the code of a section."""
-    blocks = re.findall(rf"```{language}\n(.*?)```", section(page, heading), re.S)
-    assert blocks, f"{heading} has no {language} block"
-    return "".join(blocks)
-
-
-def span(page, start):
-    """Returns the first inline code that starts with these words."""
-    return re.search(f"(`+)({re.escape(start)}.*?)\\1", page)[2]
-
-
-def commands(console):
-    """Returns each command of a console block, and its output."""
-    found = re.findall(r"\$ (.*(?:\n> .*)*)\n([^$]*)", console)
-    return [(command.replace("\n> ", "\n"), output) for command, output in found]
-
-
-def output_pattern(documented):
-    """Returns a regular expression for an output in which … stands for any text."""
-    pattern = ".*".join(map(re.escape, re.split("…\n?", documented.strip())))
-    return f"(?s)^{pattern}$"

@@ -6,7 +6,8 @@ from buffers import restart_nodes
 from conversion import CHECK_FAILED, CONFLICT, MARGIN, Conversion, Database
 from postgres import Postgres, programs
 from psycopg import errors
-from shard_pages import REFERENCE, block
+from pages import block
+from shard_pages import REFERENCE
 from tools import ROOT, run
 
 BOUNDS = "SELECT ARRAY[min_value, max_value] FROM pg_sequences WHERE sequencename = 'photos_id_seq'"

@@ -12,7 +12,8 @@ from buffers import IdCase, Load, insert, start_server
 from conversion import CHECK_FAILED, CONFLICT
 from nodes import PATIENCE, PROGRAM, cli, wait_until
 from orm_support import class_scope
-from shard_pages import REFERENCE, block, commands
+from pages import block, commands
+from shard_pages import REFERENCE
 from shards import ListeningCluster, take, value
 
 SHARDS = ("shard1", "shard2")

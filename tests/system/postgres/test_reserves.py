@@ -3,7 +3,8 @@
 from buffers import restart_nodes
 from conversion import Conversion, Database
 from psycopg import errors
-from shard_pages import GUIDE, span
+from pages import span
+from shard_pages import GUIDE
 from tools import ROOT
 
 FILL = span(GUIDE, "CALL highwater.fill_reserves")

@@ -12,7 +12,8 @@ from nodes import PATIENCE, Case, Node, cli
 from orm_support import class_scope
 from postgres import Postgres, programs
 from psycopg import errors
-from shard_pages import GUIDE, REFERENCE, RELEASED_RETURN, block, commands, output_pattern, span
+from pages import block, commands, output_pattern, span
+from shard_pages import GUIDE, REFERENCE, RELEASED_RETURN
 from shards import INSERT
 
 Printed = namedtuple("Printed", "output screen")

@@ -7,7 +7,8 @@ import subprocess
 import psycopg
 from nodes import Case
 from postgres import Postgres
-from shard_pages import GUIDE, REFERENCE, block, span
+from pages import block, span
+from shard_pages import GUIDE, REFERENCE
 from shards import ListeningCluster
 from tools import MODULES, ROOT, TSC, run
 

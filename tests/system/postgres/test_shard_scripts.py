@@ -13,7 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from nodes import Case, Node, cli, wait_until
 from postgres import Postgres, programs
 from psycopg import errors
-from shard_pages import REFERENCE, RELEASED_RETURN, block, commands, output_pattern
+from pages import block, commands, output_pattern
+from shard_pages import REFERENCE, RELEASED_RETURN
 from shards import INSERT, SCRIPT, value
 from tools import ROOT, run
 

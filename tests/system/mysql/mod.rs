@@ -1,0 +1,20 @@
+//! Runs the guide's recipe for an `AUTO_INCREMENT` column on MariaDB and on MySQL.
+
+use std::path::Path;
+
+use crate::clients::python::assert_unittest_passes;
+
+const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/mysql");
+const MYSQL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/mysql/bin");
+
+#[tokio::test]
+async fn band_recipe_is_safe_on_mariadb() {
+    assert_unittest_passes(Path::new(TESTS), "test_bands", &[]).await;
+}
+
+#[tokio::test]
+#[ignore = "tests another server: run scripts/test-release"]
+async fn band_recipe_is_safe_on_mysql() {
+    let programs = ("HIGHWATER_TEST_MYSQL", MYSQL);
+    assert_unittest_passes(Path::new(TESTS), "test_bands", &[programs]).await;
+}
