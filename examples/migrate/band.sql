@@ -10,7 +10,11 @@ FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 
 -- A script cannot raise an error, so it assigns an invalid value that states the cause.
 SET SESSION sql_mode = CASE WHEN @engine <> 'InnoDB' THEN 'the table must use InnoDB'
   WHEN BAND_FIRST < 1000000 OR BAND_LAST > 3999999 THEN 'the band must lie within the ids of all bands'
+  WHEN BAND_FIRST > BAND_LAST THEN 'the band must not end before it begins'
   WHEN @counter < BAND_FIRST THEN @@sql_mode ELSE 'the band must begin above the counter' END //
+-- MySQL may let a user drop the triggers of an earlier band, but not create their replacements. Such a user fails here.
+CREATE TRIGGER comments_probe AFTER INSERT ON comments FOR EACH ROW DO 0 //
+DROP TRIGGER comments_probe //
 -- Only a BEFORE trigger can see that a row has no id, and only an AFTER trigger can see the generated id.
 DROP TRIGGER IF EXISTS comments_explicit_id //
 CREATE TRIGGER comments_explicit_id BEFORE INSERT ON comments FOR EACH ROW

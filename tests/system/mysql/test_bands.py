@@ -259,7 +259,7 @@ class Recipe(Shards):
         self.shards[0].run("INSERT INTO comments (id) VALUES (1500000)")
 
         self.assertIn("max_value", self.shell(self.commands(REHEARSE)[0], succeeds=False))
-        self.assertIn("must begin above the counter", self.shell(self.commands(GIVE_BANDS)[0], succeeds=False))
+        self.assertIn("must begin above the counter", self.shell(self.commands(GIVE_BANDS)[0]))
 
         self.assertEqual(self.generate(0), 1_500_001)
 
@@ -271,23 +271,32 @@ class Recipe(Shards):
     def test_script_rejects_an_engine_that_keeps_rejected_rows(self):
         self.shards[0].run("DROP TABLE likes", "ALTER TABLE comments ENGINE = MyISAM")
 
-        self.assertIn("must use InnoDB", self.shell(self.commands(GIVE_BANDS)[0], succeeds=False))
+        self.assertIn("must use InnoDB", self.shell(self.commands(GIVE_BANDS)[0]))
 
     def test_blocked_script_is_repeated_without_the_loss_of_a_mark(self):
-        first, second = self.commands(GIVE_BANDS)
-        self.shell(first)
+        (loop,) = self.commands(GIVE_BANDS)
         with closing(self.shards[1].connect()) as connection, connection.cursor() as cursor:
             connection.begin()
             cursor.execute("INSERT INTO comments (id) VALUES (7000)")
-            self.assertIn("Lock wait timeout", self.shell(second, succeeds=False))
+            self.assertIn("Lock wait timeout", self.shell(loop))
         self.shell(self.commands(CREATE)[0], succeeds=False)
 
         (self.home / "shard2.tsv").unlink()
-        self.shell(first, succeeds=False)
-        self.shell(second)
+        self.shell(loop)
         self.follow(CREATE)
 
         self.assertGreater(self.lease(), 7000)
+        self.assertEqual([self.generate(0), self.generate(1)], [band[0] for band in BANDS])
+
+    def test_account_that_cannot_create_triggers_keeps_those_of_the_earlier_band(self):
+        self.follow(GIVE_BANDS)
+        self.shards[0].run("CREATE USER owner@localhost", "GRANT ALL ON blog.* TO owner@localhost")
+        self.shards[0].run(f"ALTER TABLE comments AUTO_INCREMENT = {BANDS[1][0]}")
+
+        error = self.shell(self.commands(NEW_BAND)[0].replace("blog", "--user=owner blog"), succeeds=False)
+
+        self.assertIn("SUPER", error)
+        self.assert_generates_nothing(0, OUTSIDE_BAND)
 
     def test_last_insert_id_returns_an_earlier_row_after_an_explicit_id(self):
         self.follow(GIVE_BANDS, CREATE)
