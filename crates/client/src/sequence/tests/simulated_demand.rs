@@ -195,7 +195,8 @@ fn sequence_limits_the_reserve() {
         let mut worker = Worker::new(HOUR);
         worker.reading = reading;
 
-        worker.run(1, millis(101), seconds(25));
+        // A small counter's reserve grows with use, and reaches its limit after 500 ids.
+        worker.run(1, millis(101), seconds(70));
 
         assert!(held.contains(&worker.stock.remaining()), "{reading:?}");
         assert_eq!(worker.shortfalls, [cause]);
