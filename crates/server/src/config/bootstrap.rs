@@ -2,7 +2,8 @@
 
 use crate::types::ClusterId;
 
-/// The guards that the operator has enabled. By default an empty directory starts a new cluster.
+/// The bootstrap protection that the operator has enabled.
+/// By default an empty directory starts a new cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct BootstrapGuard {
     /// The only cluster that this node may belong to.

@@ -59,7 +59,7 @@ impl Host {
     }
 }
 
-/// Applies the guards to a directory with this cluster and bootstrap state.
+/// Applies the bootstrap protection to a directory with this cluster and bootstrap state.
 pub(super) fn check(
     config: &Config,
     cluster: Option<ClusterId>,
@@ -95,7 +95,7 @@ fn check_empty_directory(
     if let Some(pinned) = config.bootstrap.cluster_id {
         return Err(BootstrapError::NoCluster { path, pinned });
     }
-    // Without a guard, only probation can detect a lost directory.
+    // Without bootstrap protection, only probation can detect a lost directory.
     if !config.bootstrap.require_init {
         return Ok(());
     }

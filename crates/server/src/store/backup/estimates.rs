@@ -20,6 +20,7 @@ use crate::table::{Sequence, Skip, Table};
 const DEMAND_IDS_MAX: u64 = 100_000_000_000_000;
 
 /// The `max_lease` that `highwater postgres convert` gives each sequence, whatever its size.
+/// Test: `large_max_lease_raises_the_demand_unless_it_is_that_of_shards`.
 const SHARDS_MAX_LEASE: u32 = 100_000_000;
 
 /// The names whose estimate may be lower than what the old cluster granted after the backup.
