@@ -8,13 +8,19 @@ const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/mysql");
 const MYSQL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/mysql/bin");
 
 #[tokio::test]
-async fn band_recipe_is_safe_on_mariadb() {
-    assert_unittest_passes(Path::new(TESTS), "test_bands", &[]).await;
+async fn band_recipe_moves_writers_on_mariadb() {
+    assert_unittest_passes(Path::new(TESTS), "test_bands.UnderLoad", &[]).await;
+}
+
+#[tokio::test]
+#[ignore = "extends the recipe under load: run scripts/test-release"]
+async fn band_recipe_survives_mistakes_on_mariadb() {
+    assert_unittest_passes(Path::new(TESTS), "test_bands.Recipe", &[]).await;
 }
 
 #[tokio::test]
 #[ignore = "tests another server: run scripts/test-release"]
-async fn band_recipe_is_safe_on_mysql() {
+async fn band_recipe_moves_writers_and_survives_mistakes_on_mysql() {
     let programs = ("HIGHWATER_TEST_MYSQL", MYSQL);
     assert_unittest_passes(Path::new(TESTS), "test_bands", &[programs]).await;
 }

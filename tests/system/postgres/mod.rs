@@ -59,6 +59,7 @@ postgres_tests! {
     buffers_work_as_documented: "test_buffer",
     copies_do_not_use_the_buffer_of_their_source: "test_copies.Copies",
     restore_from_another_shard_supplies_no_id: "test_foreign_registers.Restores",
+    #[ignore = "tests availability: run scripts/test-release"]
     reserves_are_full_before_an_outage: "test_reserves.Reserves",
     reserve_covers_an_outage: "test_outages.OneNode",
     dump_of_converted_tables_gives_their_stored_ids: "test_converted_dump",
@@ -71,6 +72,7 @@ postgres_tests! {
     check_fails_or_damaged_shards_work: "test_damage.RandomDamage",
     #[ignore = "extends the random damage: run scripts/test-release"]
     check_fails_or_damaged_shards_work_with_more_seeds: "test_damage.MoreSeeds",
+    #[ignore = "tests false alarms: run scripts/test-release"]
     harmless_events_do_not_fail_check: "test_damage.HarmlessEvents",
     native_sequences_get_ranges: "test_native.Ranges",
     native_ranges_are_checked_and_renewed: "test_native.Defects",

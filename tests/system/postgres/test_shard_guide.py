@@ -244,7 +244,7 @@ class Recipes(Pages):
         self.convert()
         for dump, afterwards in [
             ("pg_dump --data-only", "highwater postgres discard shard1"),
-            (f"pg_dump --data-only {span(REFERENCE, '--exclude-schema')}", "true"),
+            (f"{span(REFERENCE, 'pg_dump --exclude-schema')} --data-only", "true"),
         ]:
             with self.subTest(dump):
                 self.shell(f"{dump} shard1 > rows.sql")

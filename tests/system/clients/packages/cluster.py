@@ -7,6 +7,8 @@ import signal
 import socket
 import subprocess
 import tempfile
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 from nodes import PATIENCE, cli, wait_until
@@ -62,6 +64,11 @@ class Member:
         wait_until(lambda: ready.exists() or self.process.poll() is not None)
         assert ready.exists(), self.log.read_text()
 
+    def is_serving(self):
+        with closing(HTTPConnection(self.api, timeout=PATIENCE)) as connection:
+            connection.request("GET", "/readyz")
+            return connection.getresponse().status == 200
+
     def kill(self):
         if self.process:
             self.process.kill()
@@ -106,6 +113,9 @@ class Cluster:
         for member in self.members:
             member.wait_until_ready()
         self.cli("wait", "--ready", "--members", len(self.members))
+        # A node can report a leader just before it serves leases, and not every client retries until then.
+        for member in self.members:
+            wait_until(member.is_serving)
 
     def leader(self):
         """Waits until the cluster has a leader, and returns it."""
