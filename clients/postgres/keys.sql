@@ -86,7 +86,9 @@ SELECT jsonb_build_object(
             'name', privilege_type, 'is_grantable', is_grantable)) FROM aclexplode(s.relacl) WHERE grantee <> s.relowner),
         'roles_without_usage', (SELECT jsonb_agg(r.oid::regrole::text ORDER BY rolname) FROM pg_roles r WHERE CASE
             WHEN owning.attidentity <> '' OR rolname ~ '^pg_' OR has_sequence_privilege(r.oid, s.oid, 'USAGE, UPDATE') THEN false
-            ELSE has_any_column_privilege(r.oid, coalesce(owning.attrelid, k.oid), 'INSERT') END)))::text END,
+            WHEN owning.attrelid IS NOT NULL THEN has_any_column_privilege(r.oid, owning.attrelid, 'INSERT')
+            -- All keys of one sequence must report the same definition.
+            ELSE EXISTS (SELECT FROM all_keys t WHERE t.sequence_id = s.oid AND has_any_column_privilege(r.oid, t.oid, 'INSERT')) END)))::text END,
     'source', CASE
         WHEN shared_sequence IS NOT NULL THEN 'highwater'
         WHEN EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid IN (k.oid, sequence_id) AND deptype = 'e')

@@ -70,6 +70,8 @@ pub(super) struct SequenceRecord {
     pub(super) keys: BTreeSet<KeyPath>,
     /// The local sequences that it replaces or has replaced.
     pub(super) locals: Vec<LocalRecord>,
+    /// The bounds of the native ranges that the shard has left. A clone of its disk may still have one.
+    pub(super) former_ranges: Vec<[u64; 2]>,
 }
 
 /// The settings of a sequence in the cluster.
@@ -140,8 +142,12 @@ impl NativeRange {
         self.owner.has_relation(key.relation_oid)
     }
 
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
-        self.first <= other.last && other.first <= self.last
+    pub(super) const fn bounds(&self) -> [u64; 2] {
+        [self.first, self.last]
+    }
+
+    pub(super) const fn overlaps(&self, [first, last]: [u64; 2]) -> bool {
+        self.first <= last && first <= self.last
     }
 
     /// Returns whether this database has received the range, and not one that it is a copy of.

@@ -70,6 +70,9 @@ impl Assignment<'_> {
             range.last
         );
         record
+            .former_ranges
+            .extend(local.range.map(NativeRange::bounds));
+        record
             .locals
             .retain(|it| it.range.is_none() || it.range.as_ref() != local.range);
         record.put(LocalRecord::new(

@@ -177,6 +177,7 @@ impl<'a> Conversion<'a> {
                 .or(part.record.and_then(|it| it.range_size)),
             keys: part.converted.iter().map(|key| key.owned_path()).collect(),
             locals: part.record.map(|it| it.locals.clone()).unwrap_or_default(),
+            former_ranges: part.former_ranges().collect(),
         };
         for local in &part.locals {
             let original = LocalSequence {

@@ -69,6 +69,11 @@ impl Local<'_> {
 }
 
 impl<'a> Part<'a> {
+    /// Returns the bounds of the native ranges that the shard has left.
+    pub(in crate::postgres) fn former_ranges(&self) -> impl Iterator<Item = [u64; 2]> {
+        self.record.iter().flat_map(|it| &it.former_ranges).copied()
+    }
+
     pub(in crate::postgres) fn shard(&self) -> &'a Shard {
         &self.survey.shard
     }

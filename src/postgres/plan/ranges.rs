@@ -129,9 +129,10 @@ impl Ranges {
         for reading in readings {
             let range = &reading.range;
             // Either copy may have used the ids that the other has left.
-            let overlaps = readings
-                .iter()
-                .any(|it| it.id != reading.id && it.range.overlaps(range));
+            let others = readings.iter().filter(|it| it.id != reading.id);
+            let former = group.parts.iter().flat_map(Part::former_ranges);
+            let mut taken = others.map(|it| it.range.bounds()).chain(former);
+            let overlaps = taken.any(|bounds| range.overlaps(bounds));
             let is_outgrown = requested.is_some_and(|size| range.size < size);
             let defect = (overlaps.then_some(Defect::Overlaps))
                 .or(reading.defect)

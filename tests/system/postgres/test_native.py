@@ -111,6 +111,29 @@ class Ranges(Native):
         self.assertEqual(shards[0].value("SELECT nextval('photos_invoices')"), 1)
         self.check(*shards, "--skip", f"{self.table}_invoices")
 
+    def test_ids_of_a_sequence_without_a_table_are_loaded_with_an_advance(self):
+        shards = [self.shard("CREATE SEQUENCE photos_any") for _ in range(2)]
+        self.convert_natively(*shards)
+        loaded = 5 * 10**12
+
+        for shard in shards:
+            shard.run("ALTER SEQUENCE photos_any NO MINVALUE NO MAXVALUE")
+        self.cluster.cli("sequence", "advance", f"{self.table}_any", loaded)
+        self.convert(*shards)
+
+        self.assert_shared(*(shard.value("SELECT nextval('photos_any')") for shard in shards), above=loaded)
+
+    def test_tables_that_share_a_sequence_stay_together_if_their_grants_differ(self):
+        self.server.run("CREATE ROLE importer")
+        schema = """CREATE SEQUENCE photos_ids; CREATE TABLE photos_a (id bigint DEFAULT nextval('photos_ids'));
+            CREATE TABLE photos_b (id bigint DEFAULT nextval('photos_ids')); GRANT INSERT ON photos_a TO importer"""
+        shards = [self.shard(schema), self.shard(schema)]
+
+        for setting in ("--reserve=15m", "--native"):
+            self.assertEqual(len(self.convert(*shards, setting)["sequences"]), 2)
+            self.check(*shards)
+            self.assert_shared(*(shard.insert(table) for shard in shards for table in ("photos_a", "photos_b")))
+
     def test_new_table_and_new_shard_follow_the_native_keys(self):
         schema = "CREATE SEQUENCE photos_free"
         first = self.shard(schema)
@@ -207,6 +230,20 @@ class Defects(Native):
         self.assertIn("is a copy of", self.check(copy, code=CHECK_FAILED))
 
         self.assert_repaired("shares its range", *self.shards, copy)
+
+    def test_disk_clone_whose_original_has_left_their_range(self):
+        clone = Postgres(self, primary=self.server)
+        clone.run("SELECT pg_promote()")
+        self.shards[0].insert()
+        # Only the record then shows that the original has used the range.
+        self.shards[0].run("DELETE FROM photos")
+        self.convert(*self.shards, "--range", 20_000)
+        listed = [*self.shards, clone.address(database=self.shards[0].name)]
+
+        self.assertIn("shares its range", self.check(*listed, code=CHECK_FAILED))
+        self.convert(*listed)
+
+        self.check(*listed)
 
     def test_dropped_sequence(self):
         self.shards[0].run("DROP SEQUENCE photos_id_seq CASCADE")
