@@ -10,8 +10,8 @@ from ledger import Ledger
 
 # The slots of a client. Each stays unused for 1 s after a quota has rejected its request.
 SLOTS = 4
-# After this many calls, a round also uses a new name, whose first id needs a lease.
-CALLS_PER_NEW_NAME = 100
+# After this many calls, a round also requests a lease. A new name would exceed the agent's limit of 1,000.
+CALLS_PER_LEASE = 100
 # A pause of this length ends a measurement, even if the client's clock is coarse.
 PAUSE_SECONDS = MEASUREMENT_SECONDS + 1
 
@@ -64,8 +64,8 @@ class Names:
             # In a fixed order, the limit would be reached at the same names in each round.
             for number, name in enumerate(random.Random(round).sample(self.names, len(self.names)), 1):
                 name.take()
-                if number % CALLS_PER_NEW_NAME == 0:
-                    Name(self.run, f"new_{round}_{number}").take()
+                if number % CALLS_PER_LEASE == 0:
+                    self.run.do_lease(count=1)
             time.sleep(PAUSE_SECONDS)
             lacking = sum(not name.has_reserve() for name in self.names)
             if not lacking:
