@@ -67,6 +67,11 @@ impl Worker {
     }
 
     fn refill(&mut self) {
+        // A measurement that reuses the last read can limit the target too.
+        let shortfall = self
+            .stock
+            .with_reserve(|reserve, _| reserve.take_shortfall());
+        self.shortfalls.extend(shortfall);
         while let Some(need) = self.stock.need() {
             if !self.is_cluster_up {
                 return self
