@@ -7,6 +7,7 @@ the rules, run this file as a script to rewrite the record.
 from __future__ import annotations
 
 import contextlib
+import copy
 import itertools
 import logging
 import math
@@ -22,7 +23,7 @@ from highwater._addresses import Endpoint
 from highwater._http import _encode
 from highwater._protocol import Failure
 from highwater._reserve import Kind, Reserve
-from highwater._runtime import Task, run_blocking
+from highwater._runtime import Interrupted, Task, run_blocking
 from highwater.testing import FakeCluster
 
 RECORD = Path(__file__).resolve().parents[2] / "tests/conformance/reserves.txt"
@@ -532,6 +533,14 @@ class Refills(Simulation):
 
         self.assertEqual(decisions(), expected)
 
+    def test_single_id_after_a_batch_uses_the_fast_path(self) -> None:
+        worker = self.worker(0)
+
+        for _ in range(3):
+            worker.photos.next_ids(10)
+
+            self.assertIsNotNone(worker.photos._take_fast())
+
     def test_caller_that_waits_during_a_read_or_a_rejected_top_up_gets_a_range(self) -> None:
         for kind in (Kind.READ, Kind.TOP_UP):
             with self.subTest(kind):
@@ -587,6 +596,24 @@ class Refills(Simulation):
 
         self.assertGreater(min(handle._supply.buffer.left for handle in handles), HOUR / 2)
 
+    def test_handle_whose_refill_was_cancelled_gets_its_turn(self) -> None:
+        worker, handles = self.worker_with_many_names()
+        worker.tasks.pop(0).fail(Interrupted())
+
+        handles[0].next_ids(10)
+        worker.pass_time(SECOND)
+
+        self.assertGreater(worker.left, HOUR / 2)
+
+    def test_closing_copy_leaves_the_turns_of_the_original(self) -> None:
+        worker, handles = self.worker_with_many_names()
+
+        with copy.copy(worker.client) as duplicate:
+            duplicate.sequence(handles[-1].name)
+        worker.pass_time(SECOND)
+
+        self.assertGreater(handles[-1]._supply.buffer.left, HOUR / 2)
+
     def test_closing_client_starts_no_refill_for_handles_that_wait_for_a_slot(self) -> None:
         worker, _ = self.worker_with_many_names()
         worker.pass_time(REQUEST_TIME)
@@ -604,8 +631,8 @@ class Refills(Simulation):
         seen = set()
 
         async def record(attempt: Any) -> Any:
-            is_top_up = attempt.request.is_local or (attempt.request.body or {}).get("count", 0) > 1000
-            seen.add((is_top_up, b"\r\nHighwater-Optional: true\r\n" in _encode(Endpoint.of("http://a"), attempt)))
+            is_optional = attempt.request.method == "GET" or attempt.request.body["count"] > 1000
+            seen.add((is_optional, b"\r\nHighwater-Optional: true\r\n" in _encode(Endpoint.of("http://a"), attempt)))
             return await send(attempt)
 
         worker.client._transport.send = record
@@ -634,6 +661,27 @@ class Refills(Simulation):
                 self.assertLess(worker.left, 200)
                 worker.run(steady(10), 4)
                 self.assertGreater(worker.left, 10 * HOUR)
+
+    def test_discarded_ids_do_not_enlarge_the_reserve_of_a_narrow_key(self) -> None:
+        worker = self.worker(HOUR, max_value=2**31 - 1)
+
+        for _ in range(3):
+            worker.photos.discard()
+            worker.run(steady(10), 20)
+
+        self.assertLess(worker.left, 3_000)
+
+    def test_log_handler_never_runs_between_taking_ids_and_returning_them(self) -> None:
+        worker = self.worker(HOUR, max_value=12_345_678)
+        unreturned = []  # a handler that forks would duplicate these ids
+
+        def log(*_: object) -> None:
+            unreturned.append(worker.photos._supply.buffer.position - worker.last_id)
+
+        with mock.patch("highwater._reserve_log.log", log):
+            worker.run(steady(5), 80)
+
+        self.assertEqual(unreturned, [0])
 
     def test_close_waits_for_a_top_up_but_not_for_a_read(self) -> None:
         for kind, waits in ((Kind.READ, 0), (Kind.TOP_UP, 1)):

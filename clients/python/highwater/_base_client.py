@@ -340,7 +340,7 @@ class BaseClient(Generic[Handle]):
         handles = list(self._sequences.values())
         # Otherwise the handles that wait for a slot would start refills in turn, and this would wait for each of them.
         for handle in handles:
-            handle._supply.stop_refills()
+            handle._supply.stop_refills(handle._source)
         unused = {handle.name: await handle._close() for handle in handles}
         self._transport.close_idle()
         return unused

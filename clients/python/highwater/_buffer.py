@@ -56,10 +56,11 @@ class Buffer:
     """
 
     # Slots also keep eventlet from replacing `lock` with a green one while a native thread uses it.
-    __slots__ = ("_cursor", "_ranges", "lock", "position")
+    __slots__ = ("_cleared", "_cursor", "_ranges", "lock", "position")
 
     def __init__(self) -> None:
         self.position = 0
+        self._cleared = 0  # the ids that `clear` has dropped
         self.lock: Any = threading.RLock()  # `threading.Condition` also relies on its `_is_owned`
         self._ranges: deque[_Range] = deque()
         self._cursor = _CLOSED_CURSOR  # (stop, base, step): the id at a position below stop is base + position * step
@@ -71,6 +72,15 @@ class Buffer:
             return 0
         start, ids, _ = self._ranges[-1]
         return start + len(ids) - self.position
+
+    @property
+    def used(self) -> int:
+        """The number of ids that have left the buffer, except through `clear`."""
+        return self.position - self._cleared
+
+    @property
+    def is_cursor_open(self) -> bool:
+        return self.position < self._cursor[0]
 
     @property
     def next_expiry(self) -> float:
@@ -136,7 +146,9 @@ class Buffer:
     def clear(self) -> list[range]:
         """Drops all ids and returns them."""
         unused = list(self._unused())
-        self._advance(self.left)
+        left = self.left
+        self._advance(left)
+        self._cleared += left
         return unused
 
     def _unused(self) -> Iterator[range]:

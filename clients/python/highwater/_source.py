@@ -53,7 +53,10 @@ async def _shrink_until_granted(
                     raise
                 unknown.append(refused)
             if refused.code in ("invalid_count", "exhausted"):
-                info = await source.show(name, until - now())
+                if refill.waits_for_quota:
+                    info = await source.show(name, until - now())
+                else:  # the read of a top-up is optional too
+                    info = await source.show_local(name, until - now(), refill)
                 if info["max_lease"] < count:
                     sizer.limit(info["max_lease"])
                 # The last ids of a cached sequence are reserved, so `remaining` does not include them.

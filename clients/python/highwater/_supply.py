@@ -37,7 +37,6 @@ class _Step(NamedTuple):
     created: Task[None] | None = None  # a refill that the caller must start
     joined: Task[None] | None = None  # another caller's refill
     failure: Exception | None = None
-    shortfall: Shortfall | None = None  # of a measurement that this step has ended
 
 
 #: A refill's work. It receives its own task and the time at which it must end, and returns a rejection that it has handled.
@@ -134,13 +133,14 @@ class Supply:
         flush_deferred()
         raise self._note_raised(self._cause.add_to(error, began))
 
-    def stop_refills(self) -> None:
-        """Lets no refill follow the one in flight, until the next call."""
-        self._source = None
+    def stop_refills(self, source: Source) -> None:
+        """Lets no further refill use `source`, until the next call. Another copy of the client keeps its turn."""
+        if self._source is source:
+            self._source = None
 
     async def drain(self, source: Source) -> list[range]:
         """Empties the buffer and returns its ids, including those of a refill in flight."""
-        self.stop_refills()
+        self._source = None
         refill = self._live_refill()
         if refill is not None and refill is not self._last_read:  # a read brings no ids
             await refill.wait(source.deadline())
@@ -181,8 +181,6 @@ class Supply:
         earlier = self._refill
         try:
             step = self._step(source, call, waits)
-            if step.shortfall:
-                self._reserve_log.report(step.shortfall)
             return step if step.created is None or self._start(source, step.created) else _Step([])
         except BaseException:
             refill = self._refill
@@ -195,14 +193,12 @@ class Supply:
         if call.is_closed():
             raise Closed(f"sequence {self.name} is closed: call Client.sequence() for a new handle")
         taken = self._take(call, waits)
-        shortfall = None
-        if taken and self.buffer.position >= self._reserve.next_check:
-            self._reserve.check(now(), self.buffer.position)
-            shortfall = self._limit_of_sequence()
+        if taken and self.buffer.used >= self._reserve.next_check:
+            self._reserve.check(now(), self.buffer.used)
         if taken or not waits:
             created = self._refill_ahead(source, call)
             failure = self._unreported or self._failure
-            return _Step(taken, created, None, None if taken or isinstance(failure, MAY_PASS) else failure, shortfall)
+            return _Step(taken, created, None, None if taken or isinstance(failure, MAY_PASS) else failure)
         if self._unreported:
             return _Step([], failure=self._unreported)
         joined = self._live_refill()
@@ -235,11 +231,9 @@ class Supply:
         lead = self._sizer.lead
         plan = self._reserve.plan(left, lead)
         if plan.kind is Kind.NONE:
-            # A batch never uses the fast path, and a single id opens it.
-            if call.count == 1:
+            # A batch moves the position but not the cursor's stop, so an open cursor stays valid.
+            if not self.buffer.is_cursor_open:
                 self._open_fast_path(left - self._reserve.threshold - lead - 1)
-            else:
-                self.buffer.close_cursor()
         elif self._unreported or self._live_refill():
             self._open_fast_path(_FAST_PATH_IDS_MAX)
         else:
@@ -248,7 +242,7 @@ class Supply:
 
     def _open_fast_path(self, count: int) -> None:
         """Opens it for up to `count` ids, but not for the id at which the reserve's next check is due."""
-        before_check = self._reserve.next_check - self.buffer.position - 1
+        before_check = self._reserve.next_check - self.buffer.used - 1
         self.buffer.open_cursor(int(min(count, before_check, _FAST_PATH_IDS_MAX)))
 
     def _prefetch(self, source: Source, plan: Plan) -> Task[None] | None:
@@ -312,6 +306,9 @@ class Supply:
     def _continue_after(self, source: Source, may_continue: bool) -> None:
         """Starts the next refills. If each call leaves the buffer low, calls would start only ranges, and no reserve."""
         source.fork.check()  # a log handler may have forked
+        # The call that ends a measurement cannot log its limit, because that call has taken ids.
+        self._reserve_log.report(self._limit_of_sequence())
+        source.fork.check()
         if must_bypass_patch():
             return
         # This handle goes first, so that it has its top-up before another handle's read.
@@ -328,7 +325,7 @@ class Supply:
     def _plan_without_call(self) -> tuple[Source, Task[None]] | None:
         source = self._source  # a close, a discard or a fork drops it
         # A waiting caller plans the next refill when it has taken its ids.
-        if source is None or self._refill or self._demand or self._unreported:
+        if source is None or self._live_refill() or self._demand or self._unreported:
             return None
         plan = self._reserve.plan(self.buffer.left, self._sizer.lead)
         refill = None if plan.kind is Kind.NONE else self._prefetch(source, plan)
@@ -416,16 +413,15 @@ class Supply:
             self._reserve_log.report(self._record_failed_read(refill), error)
             return error
         source.fork.check()
-        self._reserve_log.report(self._record_read(refill, info))
+        self._record_read(refill, info)
         return None
 
     @locked
-    def _record_read(self, refill: Task[None], info: SequenceInfo) -> Shortfall | None:
-        if not self._end_without_ids(refill):
-            return None
-        self._reserve.record_read(info["remaining"], info.get("time") is not None)
-        return self._limit_of_sequence()
+    def _record_read(self, refill: Task[None], info: SequenceInfo) -> None:
+        if self._end_without_ids(refill):
+            self._reserve.record_read(info["remaining"], info.get("time") is not None)
 
+    @locked
     def _limit_of_sequence(self) -> Shortfall | None:
         """Returns the sequence's limit if the target has reached it. A target that still grows with use is no shortfall."""
         reserve = self._reserve
