@@ -113,6 +113,8 @@ impl Refill {
                     slot = wait_for_slot(&supply) => slot,
                     _ = &mut closing => return None,
                 };
+                // Without the claim, each caller would wake this task from its backoff.
+                supply.stock().buffer().claim_refill();
                 // Callers may have changed the buffer during the wait.
                 let Some(need) = supply.need() else {
                     continue;
@@ -301,7 +303,9 @@ impl Refill {
             }
             let max_count = match error.rejection_code() {
                 Some("quota") => self.fit_quota(facts, count.get(), urgency),
-                Some("invalid_count" | "exhausted") => self.fit_sequence(count.get()).await?,
+                Some("invalid_count" | "exhausted") => {
+                    self.fit_sequence(count.get(), urgency).await?
+                }
                 _ => 0,
             };
             let max_count = if tries_left == 1 {
@@ -338,9 +342,9 @@ impl Refill {
     }
 
     /// Returns the count to request after the sequence rejected `count`, or 0 if it is exhausted.
-    async fn fit_sequence(&mut self, count: u32) -> Result<u32, ClientError> {
-        let state = self.supply.client().show_sequence(self.supply.sequence());
-        let state = state.await?;
+    async fn fit_sequence(&mut self, count: u32, urgency: Urgency) -> Result<u32, ClientError> {
+        let reads = self.supply.client().reads(Consistency::Linearizable);
+        let state = reads.status_with(self.supply.sequence(), urgency).await?;
         if state.max_lease < count {
             self.sizer.limit(Instant::now(), state.max_lease);
         }
@@ -373,6 +377,14 @@ impl Refill {
             self.supply.halt(error);
             return NextStep::Idle;
         }
+        // Callers notice nothing while the reserve lasts.
+        if has_reserve
+            && self.supply.remaining() > 0
+            && !mem::replace(&mut self.has_logged_outage, true)
+        {
+            let time_left = self.supply.stock().remaining_time();
+            telemetry::warn_of_outage(self.supply.sequence(), time_left, &error);
+        }
         // A retry would hide that an attempt without a response may have taken the last ids.
         let is_exhausted = error.rejection_code() == Some("exhausted");
         // A grant from an older epoch or another cluster does not make later grants unsafe. Like a
@@ -390,14 +402,6 @@ impl Refill {
                 let is_due = waiter.until <= Instant::now();
                 is_due.then(|| Err(with_cause(error.clone(), &self.supply, waiter)))
             });
-            // Callers notice nothing while the reserve lasts.
-            if has_reserve
-                && self.supply.remaining() > 0
-                && !mem::replace(&mut self.has_logged_outage, true)
-            {
-                let time_left = self.supply.stock().remaining_time();
-                telemetry::warn_of_outage(self.supply.sequence(), time_left, &error);
-            }
             self.failures = Some(Failures {
                 last: error,
                 count: failed_before + 1,
@@ -434,7 +438,7 @@ impl Refill {
 }
 
 /// Waits for one of the client's slots while only the reserve needs a refill. Returns `None` as soon
-/// as callers need one.
+/// as callers need one. The wait releases the refill claim.
 async fn wait_for_slot(supply: &Supply) -> Option<SemaphorePermit<'_>> {
     let mut slot = pin!(supply.client().shared().slots.acquire());
     while supply.stock().is_above_lead() {

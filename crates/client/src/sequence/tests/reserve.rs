@@ -78,6 +78,22 @@ async fn caller_gets_a_range_while_the_reserve_waits_for_a_slot() {
 }
 
 #[tokio::test]
+async fn refill_for_the_reserve_holds_the_claim_that_protects_its_backoff() {
+    let (cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
+    let (photos, _) = with_reserve(&client).await;
+    let supply = &photos.own_handle().unwrap().supply;
+    let leases = cluster.leases();
+    cluster.set_fault(FakeFault::AnswersLost);
+
+    while supply.need().is_none() {
+        photos.try_next_id().unwrap();
+    }
+    wait_until("the refill is in flight", || cluster.leases() > leases).await;
+
+    assert!(!supply.claim_refill_for_test());
+}
+
+#[tokio::test]
 async fn discard_and_close_return_the_whole_reserve() {
     for is_closed in [false, true] {
         let (_cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
