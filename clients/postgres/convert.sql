@@ -86,7 +86,7 @@ EXCEPTION WHEN OTHERS OR query_canceled THEN
     RAISE USING ERRCODE = SQLSTATE, MESSAGE = SQLERRM;
 END $$;
 
--- Connects to a node, and returns the id of its cluster. Fails if the token is not valid for one of
+-- Connects to a node, and returns the id of its cluster. Fails if the token may not lease from one of
 -- these sequences, which need not exist. It takes no id.
 CREATE OR REPLACE FUNCTION highwater.probe(address text, sequence_names text[]) RETURNS text
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
@@ -100,11 +100,11 @@ BEGIN
     ignored := highwater.open_link(link, address);
     cluster := highwater.query_value(link, 'SHOW highwater_cluster_id');
     FOREACH name IN ARRAY sequence_names LOOP
-        BEGIN
-            ignored := highwater.query_value(link, 'SELECT last_value FROM ' || highwater.quoted(name));
-        EXCEPTION WHEN undefined_table THEN
-            NULL;
-        END;
+        -- No range has at least 1 and at most 0 ids.
+        PERFORM highwater.await_response(link, format('SELECT * FROM highwater_refill(%L, 1, 0, false)', highwater.quoted(name)),
+            highwater.response_timeout_ms());
+        PERFORM highwater.read_range(link);
+        PERFORM highwater.read_ids(link);
     END LOOP;
     ignored := highwater.close_link(link);
     RETURN cluster;

@@ -19,6 +19,7 @@ const REMAINING_DIVISOR: u128 = 10_000;
 
 impl Backend {
     /// Leases up to `most` ids and returns their range. Returns no row if fewer than `fewest` fit.
+    /// It needs the `lease` scope even then, so a shard can test its token without taking an id.
     pub(super) async fn refill(
         &self,
         [name, fewest, most, is_optional]: &[Argument; 4],
@@ -31,7 +32,7 @@ impl Backend {
         let most = resolve(most, parameters)?.integer()?.ok_or_else(null)?;
         let is_optional = resolve(is_optional, parameters)?.boolean()?;
 
-        let count = match self.session.get_active(&name).await? {
+        let count = match self.session.get_to_lease(&name).await? {
             Some(found) => most.min(largest_count(&found.settings, found.high).into()),
             // The lease reports the missing sequence, or creates it under a prefix rule.
             None => most.min(fewest),

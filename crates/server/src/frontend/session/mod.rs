@@ -75,6 +75,13 @@ impl Request<'_> {
         self.resolve_with(name, Creation::Always).await
     }
 
+    async fn get(&self, resolved: SequenceName) -> Result<Option<Sequence>, Failure> {
+        let read = self
+            .service
+            .get(self.context(), resolved, Consistency::Linearizable);
+        unless_missing(Box::pin(read).await.map(|status| status.sequence))
+    }
+
     async fn resolve_with(
         &self,
         name: &SequenceName,
@@ -141,11 +148,18 @@ impl ClientSession {
     /// purged.
     pub(crate) async fn get(&self, name: &SequenceName) -> Result<Option<Sequence>, Failure> {
         let request = self.request()?;
-        let service = &request.service;
-        let context = request.context();
+        request.get(request.resolve(name).await?).await
+    }
+
+    /// Like [`Self::get_active`], but fails unless the token may lease from the sequence.
+    pub(crate) async fn get_to_lease(
+        &self,
+        name: &SequenceName,
+    ) -> Result<Option<Sequence>, Failure> {
+        let request = self.request()?;
         let name = request.resolve(name).await?;
-        let read = Box::pin(service.get(context, name, Consistency::Linearizable)).await;
-        unless_missing(read.map(|status| status.sequence))
+        request.caller.check_sequence(Permission::Lease, &name)?;
+        Ok(request.get(name).await?.filter(|found| !found.retired))
     }
 
     /// Reads sequences like [`Self::get`], but returns their positions. A position is below the mark
