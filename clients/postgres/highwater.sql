@@ -1230,7 +1230,8 @@ BEGIN
         END IF;
         -- In an outage, only the first reserve waits for the nodes.
         failure := highwater.fill_reserve(name, first_failure IS NOT NULL, true);
-        IF failure IS NOT NULL THEN
+        -- A dropped table leaves its buffer behind. `check` reports a retired sequence that a key still uses.
+        IF failure OPERATOR(pg_catalog.!~) 'is retired|a purged range' THEN
             failures := failures OPERATOR(pg_catalog.+) 1;
             first_failure := coalesce(first_failure, failure);
         END IF;

@@ -43,14 +43,18 @@ WITH columns AS MATERIALIZED (
     WHERE owned_sequence IS NOT NULL OR expression ~ 'nextval|next_id'
         OR attinhcount = 0 AND (primary_key_columns = 1 OR primary_key_columns > 1 AND expression ~ '\w\(')
         OR concat_ws('.', names[1], names[2], attname) IN (SELECT unnest($2::text[]))
+        -- A framework names a sequence after its column, also in a composite key.
+        OR attinhcount = 0 AND expression IS NULL
+            AND lower(concat_ws('_', relname, attname, 'seq')) IN (SELECT lower(s.relname) FROM pg_class s WHERE s.relkind = 'S')
 ), all_keys AS MATERIALIZED (
     SELECT *, coalesce(source, late_sequence, CASE WHEN expression ~ '\w\(' IS NOT TRUE THEN owned_sequence END) AS sequence_id
     FROM table_keys
 ), keys AS (
     SELECT * FROM all_keys
     UNION ALL
-    SELECT c.oid, relname, relkind, relowner, '', 0, ARRAY[nspname, relname]::text[], NULL, NULL, NULL, NULL, NULL, NULL, c.oid
+    SELECT c.oid, relname, relkind, relowner, '', 0, ARRAY[nspname, relname]::text[], NULL, max_value, NULL, NULL, NULL, NULL, c.oid
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace AND nspname !~ '^(pg_.*|information_schema|highwater)$'
+    LEFT JOIN (SELECT used_sequence, min(max_value) AS max_value FROM columns GROUP BY 1) AS users ON used_sequence = c.oid
     WHERE $1::oid[] IS NULL AND relkind = 'S' AND c.oid NOT IN (SELECT sequence_id FROM all_keys WHERE sequence_id IS NOT NULL)
 )
 SELECT jsonb_build_object(
@@ -63,6 +67,8 @@ SELECT jsonb_build_object(
     'is_inherited', attinhcount > 0,
     'is_foreign', k.relkind = 'f',
     'is_partitioned', k.relkind = 'p',
+    'is_in_expression', k.relkind = 'S' AND EXISTS (SELECT FROM pg_depend
+        WHERE (classid, refclassid, refobjid) = ('pg_attrdef'::regclass, 'pg_class'::regclass, k.oid)),
     'other_owner', CASE WHEN NOT pg_has_role(k.relowner, 'USAGE') THEN k.relowner::regrole::text END,
     'sequence', coalesce(shared_sequence, sequence_id::regclass::text),
     'sequence_schema', nspname,
@@ -84,6 +90,10 @@ SELECT jsonb_build_object(
         'identity', nullif(owning.attidentity, ''),
         'grants', (SELECT jsonb_agg(jsonb_build_object('role', CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END,
             'name', privilege_type, 'is_grantable', is_grantable)) FROM aclexplode(s.relacl) WHERE grantee <> s.relowner),
+        'roles_without_select', (SELECT jsonb_agg(r.oid::regrole::text ORDER BY rolname) FROM pg_roles r WHERE CASE
+            WHEN rolname ~ '^pg_' OR has_sequence_privilege(r.oid, s.oid, 'SELECT') THEN false
+            WHEN owning.attrelid IS NOT NULL THEN has_table_privilege(r.oid, owning.attrelid, 'SELECT')
+            ELSE EXISTS (SELECT FROM all_keys t WHERE t.sequence_id = s.oid AND has_table_privilege(r.oid, t.oid, 'SELECT')) END),
         'roles_without_usage', (SELECT jsonb_agg(r.oid::regrole::text ORDER BY rolname) FROM pg_roles r WHERE CASE
             WHEN owning.attidentity <> '' OR rolname ~ '^pg_' OR has_sequence_privilege(r.oid, s.oid, 'USAGE, UPDATE') THEN false
             WHEN owning.attrelid IS NOT NULL THEN has_any_column_privilege(r.oid, owning.attrelid, 'INSERT')

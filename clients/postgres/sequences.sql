@@ -43,15 +43,16 @@ BEGIN
 END $$;
 
 -- Replaces the privileges on a new sequence with the recorded ones, and adds those of the roles that have started
--- to insert since. A new sequence may have default privileges that its predecessor lacked.
-CREATE OR REPLACE PROCEDURE highwater.restore_grants(sequence regclass, definition jsonb, tables regclass[])
+-- to insert into `tables` or to read the `owning` table since. A new sequence may have default privileges that its
+-- predecessor lacked.
+CREATE OR REPLACE PROCEDURE highwater.restore_grants(sequence regclass, definition jsonb, tables regclass[], owning regclass)
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     role text;
     privilege record;
 BEGIN
     FOR role IN SELECT DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END
-        FROM pg_class, aclexplode(relacl) WHERE oid = sequence AND grantee <> relowner
+        FROM pg_class, aclexplode(relacl) WHERE oid = sequence AND grantee <> relowner AND definition IS NOT NULL
     LOOP
         EXECUTE format('REVOKE ALL ON SEQUENCE %s FROM %s', sequence, role);
     END LOOP;
@@ -64,13 +65,22 @@ BEGIN
     IF definition IS NULL AND EXISTS (SELECT FROM unnest(tables) AS relation WHERE has_any_column_privilege('public', relation, 'INSERT')) THEN
         EXECUTE format('GRANT USAGE ON SEQUENCE %s TO PUBLIC', sequence);
     END IF;
+    IF definition IS NULL AND has_table_privilege('public', owning, 'SELECT') THEN
+        EXECUTE format('GRANT SELECT ON SEQUENCE %s TO PUBLIC', sequence);
+    END IF;
     -- Groups come first. Their members then need no grant, which would keep them from being dropped.
-    FOR role IN SELECT r FROM highwater.inserting_roles(tables) AS r
-        WHERE NOT coalesce(definition -> 'roles_without_usage', '[]') ? r::text
+    FOR privilege IN
+        SELECT * FROM (
+            SELECT r, 'USAGE', 'USAGE, UPDATE' FROM highwater.inserting_roles(tables) AS r
+            UNION ALL
+            -- pg_dump of a table also reads its sequence.
+            SELECT oid::regrole, 'SELECT', 'SELECT' FROM pg_roles WHERE rolname !~ '^pg_' AND has_table_privilege(oid, owning, 'SELECT')
+        ) AS needed (r, name, alternatives)
+        WHERE NOT coalesce(definition -> ('roles_without_' || lower(name)), '[]') ? r::text
         ORDER BY (SELECT count(*) FROM (SELECT DISTINCT roleid FROM pg_auth_members) AS groups WHERE roleid <> r AND pg_has_role(r, roleid, 'USAGE'))
     LOOP
-        IF NOT has_sequence_privilege(role::regrole, sequence, 'USAGE, UPDATE') THEN
-            EXECUTE format('GRANT USAGE ON SEQUENCE %s TO %s', sequence, role);
+        IF NOT has_sequence_privilege(privilege.r, sequence, privilege.alternatives) THEN
+            EXECUTE format('GRANT %s ON SEQUENCE %s TO %s', privilege.name, sequence, privilege.r);
         END IF;
     END LOOP;
 END $$;
@@ -115,7 +125,7 @@ BEGIN
         EXECUTE format('ALTER TABLE ONLY %s ALTER %I SET DEFAULT nextval(%L::regclass)', key.relation, key."column", name);
     END LOOP;
 
-    CALL highwater.restore_grants(name::regclass, definition, tables);
+    CALL highwater.restore_grants(name::regclass, definition, tables, owning.relation);
     EXECUTE format('COMMENT ON SEQUENCE %s IS %L', name, definition ->> 'comment');
     IF (definition -> 'is_unlogged')::boolean THEN
         EXECUTE format('ALTER SEQUENCE %s SET UNLOGGED', name);

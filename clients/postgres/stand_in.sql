@@ -1,7 +1,7 @@
 -- Defines a stand-in for highwater.next_id that counts locally, for a database that is not a shard.
 --
 -- A test database can then load the schema of a shard without a cluster. The script needs no extension
--- and no superuser. It does nothing if the function or the foreign server exists, so it is safe as the
+-- and no superuser. It does nothing on a shard or if the function exists, so it is safe as the
 -- first migration of an application. `highwater postgres detach` also runs it. See docs/guide/shards.md
 -- in Highwater's manual.
 --
@@ -14,7 +14,9 @@ BEGIN
         RETURN;
     END IF;
     -- Only detach may replace the function, because it refuses a shard and continues above the stored ids.
-    IF pg_catalog.to_regprocedure('highwater.next_id(text)') IS NOT NULL
+    -- A native shard has only its record, in a schema that the application's role may not use.
+    IF EXISTS (SELECT FROM pg_catalog.pg_proc JOIN pg_catalog.pg_namespace n ON n.oid = pronamespace
+            WHERE nspname = 'highwater' AND proname IN ('next_id', 'record_of_shard'))
         AND pg_catalog.current_setting('highwater.detaching', true) IS DISTINCT FROM 'on'
     THEN
         RETURN;

@@ -136,6 +136,20 @@ pub(super) async fn read(
     Ok(buffers)
 }
 
+/// Returns the first and the last unused id of a buffer's current range, and of its spare range.
+pub(super) async fn unused_ids(shard: &Shard, name: &str) -> Result<Vec<[u64; 2]>, Error> {
+    let name = literal(name);
+    let query = format!(
+        "SELECT NULL FROM highwater.lock_buffer({name});
+         SELECT json_build_array(last_id - (ids - 1) * increment, last_id)
+         FROM highwater.read_buffer({name}), LATERAL (
+             VALUES (latest_id + current_ids * increment, current_ids), (highest_id, spare_ids)
+         ) AS ranges (last_id, ids) WHERE is_own AND ids > 0"
+    );
+    let rows: Vec<Option<[u64; 2]>> = shard.read(&query).await?;
+    Ok(rows.into_iter().flatten().collect())
+}
+
 /// Returns the statement that creates, changes or repairs these buffers, given their increments.
 pub(super) fn set_statement(changes: &[(&SequenceName, u64, Mode)]) -> String {
     let increments = changes

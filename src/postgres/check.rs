@@ -9,12 +9,12 @@ use highwater_client::Client;
 use serde::Serialize;
 use tokio_postgres::error::SqlState;
 
-use super::buffer::Buffer;
+use super::buffer::{Buffer, Mode};
 use super::error::{Error, Finding};
 use super::installation::RELEASE;
 use super::keys::Source;
 use super::link::Probe;
-use super::plan::{Comparison, Scope, Wanted};
+use super::plan::{Comparison, PlannedSequence, Scope, Wanted};
 use super::roles::Tables;
 use super::rules::CONVERT_HINT;
 use super::selection::Selection;
@@ -83,6 +83,8 @@ pub(crate) async fn run(
     .concat();
     let mut warnings = comparison.warnings;
     warnings.extend(split_tables(surveys, selection));
+    warnings.extend(comparison.peers.unrecorded(surveys));
+    warnings.extend(comparison.sequences.iter().filter_map(mixed_settings));
     let attempts = each(surveys, async |survey| {
         let tables = Tables::converted(survey, selection);
         Ok(try_link(survey, &tables, &cluster).await)
@@ -220,11 +222,30 @@ fn empty_reserves<'a>(buffers: impl Iterator<Item = &'a Buffer>) -> Option<Findi
     Some(Finding::new(what, hint))
 }
 
+/// Returns a warning if only some shards limit the age of a sequence's ids.
+fn mixed_settings(sequence: &PlannedSequence<'_>) -> Option<Finding> {
+    let PlannedSequence { group, decision } = sequence;
+    let mut modes = group
+        .parts
+        .iter()
+        .filter_map(|part| Some(part.buffer?.mode));
+    let is_mixed = modes.clone().any(Mode::is_reserve) && !modes.all(Mode::is_reserve);
+    (is_mixed && !decision.is_native()).then(|| {
+        Finding::new(
+            format!(
+                "only some shards limit the age of the ids of {}, so the ids have no order",
+                group.name
+            ),
+            format!("{CONVERT_HINT}, with --table and either --max-age or --reserve"),
+        )
+    })
+}
+
 /// Returns a warning for each table name that has different sequences in different schemas. That is
 /// a fault only if the schemas are shards.
 fn split_tables(surveys: &[Survey], selection: &Selection) -> Vec<Finding> {
     let mut tables: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-    for (key, name) in surveys.iter().flat_map(Survey::converted) {
+    for (key, name) in surveys.iter().flat_map(Survey::shared_keys) {
         if selection.includes(key) {
             let schemas = tables.entry((&key.table, &key.column)).or_default();
             schemas.insert(&key.schema, name);

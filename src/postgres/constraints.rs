@@ -28,13 +28,28 @@ pub(super) struct Rejections {
     pub(super) warnings: Vec<Finding>,
 }
 
-/// Returns a finding for each rule of the key that rejects one of these ids.
-pub(super) async fn test(shard: &Shard, key: &Key, ids: [u64; 2]) -> Result<Rejections, Error> {
+/// Returns a finding for each rule of these keys that rejects one of these ids.
+pub(super) async fn test(shard: &Shard, keys: &[&Key], ids: &[u64]) -> Result<Rejections, Error> {
+    let mut rejections = Rejections::default();
+    for key in keys
+        .iter()
+        .filter(|key| !key.is_inherited && !key.is_free_sequence())
+    {
+        test_key(shard, key, ids, &mut rejections).await?;
+    }
+    Ok(rejections)
+}
+
+async fn test_key(
+    shard: &Shard,
+    key: &Key,
+    ids: &[u64],
+    rejections: &mut Rejections,
+) -> Result<(), Error> {
     let relation = &key.relation;
     let query = sql::CONSTRAINTS
         .replace("$2::", &format!("{}::", literal(&key.column)))
         .replacen("$1::", &format!("{}::", literal(relation)), 1);
-    let mut rejections = Rejections::default();
     for rule in shard.read::<Rule>(&query).await? {
         let Some(id) = first_rejected(shard, key, &rule, ids).await? else {
             continue;
@@ -48,16 +63,16 @@ pub(super) async fn test(shard: &Shard, key: &Key, ids: [u64; 2]) -> Result<Reje
             rejections.problems.push(Finding::new(what, hint).on(shard));
         }
     }
-    Ok(rejections)
+    Ok(())
 }
 
 async fn first_rejected(
     shard: &Shard,
     key: &Key,
     rule: &Rule,
-    ids: [u64; 2],
+    ids: &[u64],
 ) -> Result<Option<u64>, Error> {
-    for id in ids {
+    for &id in ids {
         let query = format!(
             "SELECT to_json(({}) IS NOT FALSE) FROM (SELECT {id}::{}) AS new ({})",
             rule.condition,

@@ -25,13 +25,25 @@ pub(super) struct Key {
     pub(super) is_foreign: bool,
     pub(super) is_partitioned: bool,
     pub(super) owns_sequence: bool,
-    /// Whether code calls the key's sequence by its name, so that only a native one can replace it.
+    /// Whether the key is a free sequence from which a default computes a value, such as an invoice number.
+    pub(super) is_in_expression: bool,
     #[serde(skip)]
-    pub(super) is_called_by_name: bool,
+    pub(super) binding: Binding,
     /// The table's owner, if the connected role lacks its privileges.
     pub(super) other_owner: Option<String>,
     #[serde(flatten)]
     pub(super) source: Source,
+}
+
+/// The way in which a key reaches its local sequence.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Binding {
+    #[default]
+    Default,
+    /// A migration has removed the default of a native key.
+    Lost,
+    /// Code calls the sequence by its name, so only a native one can replace it.
+    Name,
 }
 
 /// The origin of a key's ids.

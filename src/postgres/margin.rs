@@ -216,6 +216,12 @@ impl Usage {
         })
     }
 
+    pub(super) fn ignore_blocks(&mut self) {
+        for counter in &mut self.counters {
+            counter.has_blocks = false;
+        }
+    }
+
     /// Returns the settings of a new shared sequence, which starts above the margin.
     fn new_series(&self, margin: Option<NonZeroU64>) -> Result<Series, Conflict> {
         let highest_id = self.highest_id();

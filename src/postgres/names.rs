@@ -77,7 +77,7 @@ impl<'a> Names<'a> {
             return Err(Finding::new(
                 format!("{} could become {}", sequence.relation, names.join(" or ")),
                 "convert its table with --table, and pass the name that its other shards use to \
-                 --sequence",
+                 --sequence; for a native key, see docs/reference/shards.md#repair-a-key",
             ));
         };
         for key in keys {

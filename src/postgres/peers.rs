@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::error::Finding;
+use super::rules::CONVERT_HINT;
 use super::shard::{Shard, ShardId};
 use super::survey::Survey;
 
@@ -67,6 +68,18 @@ impl Peers {
         peers.extend(self.listed.clone());
         peers.remove(&self.id_of(shard));
         peers
+    }
+
+    /// Returns a finding for each shard whose record lacks a listed shard.
+    pub(super) fn unrecorded(&self, surveys: &[Survey]) -> impl Iterator<Item = Finding> {
+        surveys.iter().filter_map(|survey| {
+            let recorded = &survey.records.shard.as_ref()?.peers;
+            let own_id = self.id_of(&survey.shard);
+            let mut others = self.listed.iter().filter(|(id, _)| **id != own_id);
+            let (_, address) = others.find(|(id, _)| !recorded.contains_key(*id))?;
+            let what = format!("{address} is not recorded as a shard, so a recovery could omit it");
+            Some(Finding::new(what, CONVERT_HINT).on(&survey.shard))
+        })
     }
 
     /// Returns a finding for each recorded shard that is not listed.

@@ -1,12 +1,13 @@
 //! Reads the highest stored and leased ids of a shard, and the positions of its local sequences.
 
+use std::collections::BTreeSet;
+
 use highwater_common::sequence::SequenceName;
 use tokio_postgres::error::SqlState;
 
 use super::error::{Error, Finding};
 use super::keys::{Key, LocalSequence};
 use super::margin::Counter;
-use super::record::NativeRange;
 use super::shard::Shard;
 use super::sql::{self, identifier, literal};
 
@@ -15,18 +16,32 @@ const SAMPLED_IDS: usize = 10;
 
 /// Returns the highest id of these keys, or 0 if they have no positive one.
 pub(super) async fn stored_id(shard: &Shard, keys: &[&Key]) -> Result<u64, Error> {
-    highest_stored(shard, keys, |_| String::new()).await
+    let ids = highest_stored(shard, keys, |_| String::new()).await?;
+    Ok(ids.into_iter().max().unwrap_or(0))
 }
 
-/// Returns the highest id of these keys within a range, or 0.
-pub(super) async fn stored_id_within(
+/// Returns the highest id of each key within each of these ranges. A key without an index is scanned
+/// only once.
+pub(super) async fn stored_ids_within(
     shard: &Shard,
     keys: &[&Key],
-    range: &NativeRange,
-) -> Result<u64, Error> {
-    let NativeRange { first, last, .. } = range;
+    ranges: &[[u64; 2]],
+) -> Result<Vec<u64>, Error> {
+    if ranges.is_empty() {
+        return Ok(Vec::new());
+    }
+    let starts = sql::array(
+        ranges
+            .iter()
+            .map(|[first, _]| first)
+            .collect::<BTreeSet<_>>(),
+    );
     highest_stored(shard, keys, |column| {
-        format!("WHERE {column} BETWEEN {first} AND {last}")
+        let tests = ranges
+            .iter()
+            .map(|[first, last]| format!("{column} BETWEEN {first} AND {last}"));
+        let is_within = tests.collect::<Vec<_>>().join(" OR ");
+        format!("WHERE {is_within} GROUP BY width_bucket({column}::numeric, {starts}::numeric[])")
     })
     .await
 }
@@ -35,8 +50,8 @@ async fn highest_stored(
     shard: &Shard,
     keys: &[&Key],
     filter: impl Fn(&str) -> String,
-) -> Result<u64, Error> {
-    let mut highest = 0;
+) -> Result<Vec<u64>, Error> {
+    let mut highest = Vec::new();
     for key in keys.iter().filter(|key| !key.is_free_sequence()) {
         // The query of a table covers its partitions, which the role may be unable to read.
         let is_parent = |other: &&Key| !other.is_inherited && other.path() == key.path();
@@ -50,8 +65,7 @@ async fn highest_stored(
             key.relation,
             filter(&identifier(&key.column))
         );
-        let found = shard.read(&query).await.map_err(explain_denial)?;
-        highest = found.into_iter().fold(highest, u64::max);
+        highest.extend(shard.read::<u64>(&query).await.map_err(explain_denial)?);
     }
     Ok(highest)
 }
@@ -81,13 +95,28 @@ fn explain_denial(error: Error) -> Error {
     Finding::new(error.to_string(), hint).into()
 }
 
+/// Returns the lowest id that neither a local sequence nor a client's block has reached.
+pub(super) async fn next_value(shard: &Shard, sequence: &LocalSequence) -> Result<u64, Error> {
+    let query = format!(
+        "SELECT greatest(last_value::numeric + CASE WHEN is_called THEN {} ELSE 0 END, 0) FROM {}",
+        sequence.increment, sequence.relation
+    );
+    let found = shard.read(&query).await.map_err(explain_denial)?.pop();
+    Ok(found.unwrap_or(0))
+}
+
 /// Reads a local sequence, which supplies these keys.
 pub(super) async fn counter(
     shard: &Shard,
     sequence: &LocalSequence,
     keys: &[&Key],
 ) -> Result<Counter, Error> {
-    let stored_id = stored_id(shard, keys).await?;
+    // Any table may store the values of a free sequence.
+    let stored_id = if keys.iter().all(|key| key.is_free_sequence()) {
+        "greatest(last_value, 0)".to_owned()
+    } else {
+        stored_id(shard, keys).await?.to_string()
+    };
     let is_between_values = |key: &&Key| {
         let column = identifier(&key.column);
         format!(

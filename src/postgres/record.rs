@@ -70,7 +70,7 @@ pub(super) struct SequenceRecord {
     pub(super) keys: BTreeSet<KeyPath>,
     /// The local sequences that it replaces or has replaced.
     pub(super) locals: Vec<LocalRecord>,
-    /// The bounds of the native ranges that the shard has left. A clone of its disk may still have one.
+    /// The bounds of the ids that its sequences could use earlier. A clone of its disk may still have them.
     pub(super) former_ranges: Vec<[u64; 2]>,
 }
 
@@ -94,6 +94,8 @@ pub(super) struct LocalRecord {
     /// Its ids, if it is native.
     pub(super) range: Option<NativeRange>,
     pub(super) keys: BTreeSet<KeyPath>,
+    /// The numbers of their tables, which a rename keeps and a restore does not.
+    pub(super) relation_oids: BTreeSet<u32>,
     /// The key that it belongs to.
     pub(super) owner: Option<KeyPath>,
 }
@@ -125,6 +127,7 @@ impl LocalRecord {
             cap,
             range,
             keys: keys.iter().map(|key| key.owned_path()).collect(),
+            relation_oids: keys.iter().map(|key| key.relation_oid).collect(),
             owner: owner.map(|key| key.owned_path()),
         }
     }
@@ -169,6 +172,14 @@ impl Records {
             }
         }
         Ok(records)
+    }
+
+    /// Returns whether a sequence has the bounds of a recorded range.
+    pub(super) fn has_range(&self, sequence: &LocalSequence) -> bool {
+        let locals = self.sequences.values().flat_map(|record| &record.locals);
+        locals
+            .filter_map(|it| it.range.as_ref())
+            .any(|range| range.confines(sequence))
     }
 
     /// Returns a sequence as it was before its cap, if it still has that cap.

@@ -15,8 +15,11 @@ pub(crate) struct Selection {
 
 impl Selection {
     pub(super) fn includes(&self, key: &Key) -> bool {
-        let is_named = self.tables.iter().any(|pattern| matches(pattern, key));
-        (is_named || self.tables.is_empty()) && !self.skips(key)
+        (self.names(key) || self.tables.is_empty()) && !self.skips(key)
+    }
+
+    pub(super) fn names(&self, key: &Key) -> bool {
+        self.tables.iter().any(|pattern| matches(pattern, key))
     }
 
     pub(super) fn skips(&self, key: &Key) -> bool {

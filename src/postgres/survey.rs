@@ -8,8 +8,9 @@ use highwater_common::sequence::SequenceName;
 use super::buffer::{self, Buffer, Mode};
 use super::error::Error;
 use super::installation::Installation;
-use super::keys::{Key, KeyPath, LocalSequence, Source};
+use super::keys::{Binding, Key, KeyPath, LocalSequence, Source};
 use super::record::{LocalRecord, NativeRange, Records, SequenceRecord};
+use super::selection::Selection;
 use super::shard::{Shard, each};
 use super::{names, sql};
 use crate::import::existing;
@@ -75,16 +76,17 @@ impl Survey {
         Ok(())
     }
 
-    /// Makes the sequences that code calls by name convertible, for the native setting.
-    pub(crate) fn include_all_named(&mut self) {
-        self.include_named(|_| true);
+    /// Makes the sequences that code calls by name convertible, for the native setting. An expression
+    /// may truncate a large value, so `--table` must name its sequence.
+    pub(crate) fn include_all_named(&mut self, selection: &Selection) {
+        self.include_named(|key| !key.is_in_expression || selection.names(key));
     }
 
     fn include_named(&mut self, is_included: impl Fn(&Key) -> bool) {
         for key in self.keys.iter_mut().filter(|key| is_included(key)) {
             if let Source::Named(sequence) | Source::LateBound(sequence) = &key.source {
                 key.source = Source::Local(sequence.clone());
-                key.is_called_by_name = true;
+                key.binding = Binding::Name;
             }
         }
     }
@@ -115,9 +117,9 @@ impl Survey {
             is_original,
             ranges: BTreeMap::new(),
         };
-        survey.find_lost_defaults(&expected);
         survey.match_free_sequences();
         survey.find_ranges();
+        survey.find_lost_defaults(&expected);
         survey.is_original |= survey.has_own_range();
         Ok(survey)
     }
@@ -127,9 +129,16 @@ impl Survey {
     fn find_lost_defaults(&mut self, expected: &ExpectedKeys) {
         let table_of = |key: &Key, name: &str| (key.relation.clone(), name.to_owned());
         let present: BTreeSet<_> =
-            (self.converted().map(|(key, name)| table_of(key, name))).collect();
+            (self.shared_keys().map(|(key, name)| table_of(key, name))).collect();
         let used: BTreeSet<_> = present.iter().map(|(_, name)| name).collect();
         for key in &mut self.keys {
+            if let Source::Named(sequence) = &key.source
+                && self.ranges.contains_key(&sequence.oid)
+                && expected.contains_key(&key.owned_path())
+            {
+                key.source = Source::Local(sequence.clone());
+                key.binding = Binding::Lost;
+            }
             if key.source != Source::Application {
                 continue;
             }
@@ -160,7 +169,7 @@ impl Survey {
             .keys
             .iter()
             .enumerate()
-            .filter(|(_, key)| key.source == Source::Application);
+            .filter(|(_, key)| key.source == Source::Application && !key.is_inherited);
         for (position, key) in without_default {
             for name in [
                 format!("{}_{}_seq", key.table, key.column),
@@ -186,6 +195,7 @@ impl Survey {
             if let Some(key) = self.keys.get_mut(position) {
                 key.source = free.source;
                 key.other_owner = free.other_owner;
+                key.is_in_expression = free.is_in_expression;
             }
         }
         self.keys.retain(|key| !joined.contains(&key.relation_oid));
@@ -239,6 +249,14 @@ impl Survey {
             .filter_map(|key| Some((key, self.ranges.get(&key.source.local_sequence()?.oid)?)))
     }
 
+    /// Returns the converted and the native keys, each with the name of its shared sequence.
+    pub(super) fn shared_keys(&self) -> impl Iterator<Item = (&Key, &str)> {
+        let native = self
+            .native_keys()
+            .map(|(key, (name, _))| (key, name.as_str()));
+        self.converted().chain(native)
+    }
+
     pub(super) fn has_own_range(&self) -> bool {
         (self.native_keys()).any(|(key, (_, range))| range.belongs_to(&self.shard.setup, &[key]))
     }
@@ -265,11 +283,10 @@ impl Survey {
 
     /// Returns the records that list a key which is no longer converted, without those keys.
     pub(super) fn records_without_former_keys(&self) -> impl Iterator<Item = SequenceRecord> {
-        let converted = self.converted().map(|(key, name)| (key.owned_path(), name));
-        let native = self
-            .native_keys()
-            .map(|(key, (name, _))| (key.owned_path(), name.as_str()));
-        let converted: BTreeMap<_, _> = converted.chain(native).collect();
+        let converted = self
+            .shared_keys()
+            .map(|(key, name)| (key.owned_path(), name));
+        let converted: BTreeMap<_, _> = converted.collect();
         self.records.sequences.values().filter_map(move |record| {
             let mut current = record.clone();
             (current.keys).retain(|path| converted.get(path) == Some(&record.name.as_str()));

@@ -22,7 +22,7 @@ use highwater_common::sequence::SequenceName;
 use self::sequence::Conversion;
 use super::error::{Error, Finding};
 use super::link::Linker;
-use super::plan::{Action, Change, Decision, LastStep, Options, Part, Plan, PlannedSequence};
+use super::plan::{Action, Decision, LastStep, Options, Part, Plan, PlannedSequence};
 use super::roles::Tables;
 use super::shard::{End, Shard, each};
 
@@ -89,17 +89,8 @@ pub(crate) async fn apply(
         setup::set_buffers(plan, &survey.shard, options).await
     })
     .await?;
-    // Shards may have leased from a restored cluster before its marks were raised.
-    for conversion in &conversions {
-        let decision = conversion.planned();
-        let was_behind = decision.lost_grants.is_some() && decision.change == Change::Advance;
-        if was_behind
-            || conversion
-                .sequence
-                .has_replaced_cluster(&plan.comparison.cluster)
-        {
-            conversion.discard().await?;
-        }
+    for conversion in conversions.iter().filter(|it| it.planned().needs_discard()) {
+        conversion.discard().await?;
     }
 
     let first_ids = Box::pin(convert_all(plan, &conversions, options, &report)).await?;

@@ -72,6 +72,11 @@ impl Assignment<'_> {
         record
             .former_ranges
             .extend(local.range.map(NativeRange::bounds));
+        // After an interruption, the next run must still renew the ranges that have these ids.
+        let id = (self.part.shard().id, sequence.oid);
+        record
+            .former_ranges
+            .extend(self.decision.ranges.unconfined.get(&id));
         record
             .locals
             .retain(|it| it.range.is_none() || it.range.as_ref() != local.range);

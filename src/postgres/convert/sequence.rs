@@ -27,7 +27,7 @@ use crate::postgres::error::{Error, Finding};
 use crate::postgres::keys::{Key, LocalSequence};
 use crate::postgres::locks::Ddl;
 use crate::postgres::plan::{Change, Decision, Options, Part, PlannedSequence};
-use crate::postgres::record::{LocalRecord, SequenceRecord};
+use crate::postgres::record::{LocalRecord, NativeRange, SequenceRecord};
 use crate::postgres::shard::{End, each};
 use crate::postgres::sql::{self, identifier, literal};
 
@@ -71,14 +71,18 @@ impl<'a> Conversion<'a> {
         &self.sequence.group.parts
     }
 
-    async fn decide(&self) -> Result<Decision, Error> {
+    async fn decide(&self, former_cluster: Option<String>) -> Result<Decision, Error> {
         let group = &self.sequence.group;
-        group.decide_now(self.client, &self.options.wanted).await
+        group
+            .decide_now(self.client, &self.options.wanted, former_cluster)
+            .await
     }
 
     /// Creates or advances a sequence whose grants the cluster has lost. It needs no link.
     pub(super) async fn recover(&self) -> Result<(), Error> {
-        self.import(&self.decide().await?, Run::Real).await
+        let former_cluster = self.sequence.group.former_cluster(self.cluster);
+        self.import(&self.decide(former_cluster).await?, Run::Real)
+            .await
     }
 
     pub(super) async fn import(&self, decision: &Decision, run: Run) -> Result<(), Error> {
@@ -135,7 +139,8 @@ impl<'a> Conversion<'a> {
 
     /// Runs steps 1 to 3, and returns the decision that they have applied.
     pub(super) async fn prepare(&self) -> Result<Decision, Error> {
-        let decision = self.decide().await?;
+        // A recovery has finished by now, and must not add its margin again.
+        let decision = self.decide(None).await?;
         if decision.settings.increment != self.planned().settings.increment {
             let what = format!(
                 "the increment of {} has changed since the preview",
@@ -266,6 +271,10 @@ impl<'a> Conversion<'a> {
     ) -> Result<(), Error> {
         let name = literal(&self.sequence.group.name);
         let mut record = self.record(part, decision);
+        for (key, sequence) in part.unbound_keys() {
+            self.alter(part, &[key], key.bind_statement(sequence), end)
+                .await?;
+        }
         if decision.is_native() {
             let assignment = Assignment {
                 name: &self.sequence.group.name,
@@ -279,6 +288,9 @@ impl<'a> Conversion<'a> {
         }
         for local in &part.locals {
             record.keys.extend(local.keys_with_default());
+            record
+                .former_ranges
+                .extend(local.range.map(NativeRange::bounds));
             record.put(LocalRecord::new(
                 local.sequence.clone(),
                 &local.keys,

@@ -15,7 +15,9 @@ use crate::postgres::installation::{RELEASE, release_numbers};
 use crate::postgres::keys::{Key, LocalSequence, Source};
 use crate::postgres::peers::Peers;
 use crate::postgres::rules::{self, CONVERT_HINT, REPAIR};
+use crate::postgres::shard::each;
 use crate::postgres::survey::Survey;
+use crate::postgres::{constraints, positions};
 
 /// The number of damaged objects that a finding names.
 const NAMED_OBJECTS: usize = 3;
@@ -146,6 +148,16 @@ impl<'a> Comparison<'a> {
                         original,
                     });
                 }
+                if survey.records.has_range(sequence) {
+                    let what = format!(
+                        "{key} is marked as local, but still has a range, which nothing renews"
+                    );
+                    let hint = format!(
+                        "run ALTER SEQUENCE {} NO MINVALUE NO MAXVALUE;",
+                        sequence.relation
+                    );
+                    self.undecided.push(Finding::new(what, hint).on(shard));
+                }
                 return;
             }
             Source::Unsupported(sequence) => {
@@ -153,7 +165,7 @@ impl<'a> Comparison<'a> {
             }
             Source::Named(sequence) => Finding::new(
                 format!(
-                    "the sequence {} counts locally, and no default calls it",
+                    "the sequence {} counts locally, and is not the default of a key",
                     sequence.relation
                 ),
                 format!(
@@ -190,7 +202,7 @@ impl<'a> Comparison<'a> {
     ) -> Result<(), Error> {
         let mut readings = Vec::new();
         for group in groups {
-            match group.read().await {
+            match group.read(group.former_cluster(&self.cluster)).await {
                 Ok(reading) => readings.push((group, reading)),
                 Err(Error::Problems(problems)) => self.obstacles.extend(problems),
                 Err(error) => return Err(error),
@@ -204,9 +216,17 @@ impl<'a> Comparison<'a> {
             if !is_selected && found.is_none() && is_purged(client, &group).await {
                 continue;
             }
-            match group.decide(reading, found, wanted) {
-                Ok(decision) => self.add(PlannedSequence { group, decision }),
-                Err(obstacle) => self.obstacles.extend(is_selected.then_some(obstacle)),
+            let is_behind = found.is_some_and(|it| !it.retired && it.next.is_some())
+                && group.lost_grants(&reading, found).is_some();
+            match group.decide(&reading, found, wanted) {
+                Ok(decision) => {
+                    let sequence = PlannedSequence { group, decision };
+                    self.undecided.extend(sequence.rejected_native_ids().await?);
+                    self.add(sequence);
+                }
+                // A new token would let the shards lease from this sequence too.
+                Err(obstacle) if is_selected || is_behind => self.obstacles.push(obstacle),
+                Err(_) => {}
             }
         }
         if self
@@ -238,13 +258,10 @@ impl<'a> Comparison<'a> {
                 CONVERT_HINT,
             ));
         }
-        if sequence.has_replaced_cluster(&self.cluster) {
+        if decision.has_repeating_buffer {
             let what =
-                "the cluster was restored or replaced, so it may grant ids that the buffers hold";
-            differences.push(Finding::new(
-                what,
-                format!("{CONVERT_HINT}; see docs/reference/shards.md#recovery"),
-            ));
+                format!("a buffer of {name} has unused ids that a shard already stores or holds");
+            differences.push(Finding::new(what, CONVERT_HINT));
         }
         for part in &group.parts {
             differences.extend(
@@ -273,12 +290,32 @@ impl<'a> Comparison<'a> {
 }
 
 impl PlannedSequence<'_> {
-    /// Returns whether a buffer was filled by another cluster than the one that has the sequence now. A
-    /// restored cluster may since have granted its ids to another shard, and thereby passed them.
-    pub(in crate::postgres) fn has_replaced_cluster(&self, cluster: &str) -> bool {
-        let buffered = self.group.parts.iter().filter(|part| part.buffer.is_some());
-        let mut recorded = buffered.filter_map(|part| part.record?.cluster.as_ref());
-        self.decision.change != Change::Recreate && recorded.any(|it| it != cluster)
+    /// Returns a finding for each constraint that rejects the next id of an intact range. The ranges are
+    /// far apart, so a migration that works on one shard can fail the inserts of another.
+    async fn rejected_native_ids(&self) -> Result<Vec<Finding>, Error> {
+        let parts = self
+            .group
+            .parts
+            .iter()
+            .filter(|_| self.decision.is_native());
+        let rejected = each(parts, async |part| {
+            let shard = part.shard();
+            let mut problems = Vec::new();
+            for local in part.locals.iter().filter(|it| it.range.is_some()) {
+                if self
+                    .decision
+                    .ranges
+                    .defects
+                    .contains_key(&(shard.id, local.sequence.oid))
+                {
+                    continue;
+                }
+                let id = positions::next_value(shard, local.sequence).await?;
+                problems.extend(constraints::test(shard, &local.keys, &[id]).await?.problems);
+            }
+            Ok(problems)
+        });
+        Ok(rejected.await?.concat())
     }
 
     fn differences_of(&self, part: &Part<'_>) -> Vec<Finding> {
@@ -324,7 +361,10 @@ impl PlannedSequence<'_> {
                 leasing.map(|key| Finding::new(format!("{key} is not native yet"), CONVERT_HINT)),
             );
         }
-        for key in part.lost_keys() {
+        for key in part
+            .lost_keys()
+            .chain(part.unbound_keys().map(|(key, _)| key))
+        {
             differences.push(Finding::new(
                 format!("{key} was converted to {name}, but has no default"),
                 format!("{CONVERT_HINT}, or mark its table as local; see {REPAIR}"),

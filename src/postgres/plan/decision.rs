@@ -6,25 +6,25 @@
 use std::num::NonZeroU64;
 
 use highwater_client::{Client, Consistency};
-use highwater_common::sequence::{NUMBER_SAFE_MAX, Settings};
+use highwater_common::sequence::Settings;
 use highwater_common::wire::{ImportBody, ProblemCode, SequenceStatusBody};
 use serde::Serialize;
 
 use super::Wanted;
 use super::group::{Group, Part, Scope};
 use super::ranges::Ranges;
-use super::reading::{Leased, Reading};
+use super::reading::Reading;
+use super::unused::Holder;
 use crate::import::existing::value;
 use crate::postgres::buffer::Mode;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::margin::{Conflict, Limits, Series, Usage};
 use crate::postgres::record::SharedSettings;
-
 use crate::postgres::rules;
 
 /// The `max_lease` of a new sequence. One lease fills a reserve, so this covers 15 minutes of 80,000
 /// inserts per second. It also shows that `convert` has created a sequence.
-const LARGEST_RESERVE: u64 = 100_000_000;
+pub(super) const LARGEST_RESERVE: u64 = 100_000_000;
 
 /// The change to a sequence in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -49,6 +49,8 @@ pub(in crate::postgres) struct Decision {
     pub(in crate::postgres) import: Option<ImportBody>,
     /// The evidence that the cluster could grant an id again, if there is any.
     pub(in crate::postgres) lost_grants: Option<Finding>,
+    /// Whether a buffer has an unused id that a shard stores or holds too.
+    pub(in crate::postgres) has_repeating_buffer: bool,
     /// `None` leaves the ranges to each connection.
     pub(in crate::postgres) mode: Option<Mode>,
     /// Whether `mode` also replaces the setting of an existing buffer.
@@ -61,6 +63,12 @@ pub(in crate::postgres) struct Decision {
 impl Decision {
     pub(in crate::postgres) fn is_native(&self) -> bool {
         self.mode == Some(Mode::Native)
+    }
+
+    /// Returns whether the buffers may hold ids that are not theirs alone. Shards may have leased from
+    /// a restored cluster before its marks were raised, but not from a sequence that is missing.
+    pub(in crate::postgres) fn needs_discard(&self) -> bool {
+        self.has_repeating_buffer || self.lost_grants.is_some() && self.change != Change::Recreate
     }
 
     /// Returns the setting that a shard's buffer should have.
@@ -90,45 +98,51 @@ impl Group<'_> {
         &self,
         client: &Client,
         wanted: &Wanted,
+        former_cluster: Option<String>,
     ) -> Result<Decision, Error> {
-        let reading = self.read().await?;
+        let reading = self.read(former_cluster).await?;
         let reads = client.reads(Consistency::Linearizable);
         let found = match reads.status(&self.name).await {
             Ok(found) => Some(found),
             Err(error) if has_code(&error, ProblemCode::UnknownSequence) => None,
             Err(error) => return Err(error.into()),
         };
-        Ok(self.decide(reading, found.as_ref(), wanted)?)
+        Ok(self.decide(&reading, found.as_ref(), wanted)?)
     }
 
     /// Decides for a sequence that is `found` in the cluster, or missing.
     pub(super) fn decide(
         &self,
-        reading: Reading,
+        reading: &Reading,
         found: Option<&SequenceStatusBody>,
         wanted: &Wanted,
     ) -> Result<Decision, Finding> {
         found.map_or(Ok(()), rules::require_active)?;
-        let lost_grants = self.lost_grants(reading.leased.as_ref(), found);
+        let lost_grants = self.lost_grants(reading, found);
+        if let Some(found) = found.filter(|_| lost_grants.is_some()) {
+            self.require_no_stray_id(reading, found)?;
+            self.require_recorded_increment(found)?;
+        }
         let leased_id = reading.leased.as_ref().map(|it| it.id);
         let known = found
             .map(settings_of)
             .or_else(|| self.lost_settings(leased_id));
         let mut usage = Usage {
-            counters: reading.counters,
+            counters: reading.counters.clone(),
             stand_in_id: reading.stand_in_id,
             column_max: self.column_max(),
         };
+        let mode = self.mode(known, wanted)?;
         if known.is_none() {
             usage.column_max = self.guessed_max(usage.highest_id());
+        } else if mode == Some(Mode::Native) {
+            // A native sequence keeps its own increment, so its blocks fit any shared one.
+            usage.ignore_blocks();
         }
         let old_high = found.and_then(|found| found.high).map(value);
         let mut high = old_high;
-        if let Some(leased_id) = leased_id.filter(|_| lost_grants.is_some()) {
-            let has_margin = reading.has_unknown_leases || wanted.margin.is_some();
-            let max_value = known.map_or(usage.column_max, |it| it.max_value);
-            let margin = usage.margin_above(leased_id, max_value, wanted.margin);
-            high = Some(leased_id + if has_margin { margin } else { 0 });
+        if lost_grants.is_some() {
+            high = reading.recovered_mark(&usage, known, old_high, wanted.margin);
         }
 
         let series = known.and_then(|settings| series(settings, high));
@@ -151,10 +165,9 @@ impl Group<'_> {
         );
 
         let is_time_based = settings.time.is_some();
-        let mode = self.mode(known, wanted)?;
         let mut ranges = Ranges::default();
         if mode == Some(Mode::Native) {
-            ranges = Ranges::new(self, &reading.ranges, &limits, wanted.range_size)?;
+            ranges = Ranges::new(self, reading, &limits, wanted.range_size)?;
         }
         // A range advances the sequence too.
         let effect = if ranges.count > 0 {
@@ -170,73 +183,15 @@ impl Group<'_> {
             settings,
             change,
             lost_grants,
+            has_repeating_buffer: reading
+                .repeating
+                .iter()
+                .any(|it| matches!(it, Holder::Buffer(_))),
             mode,
             replaces_mode: wanted.mode.is_some() && self.scope == Scope::Selected || is_time_based,
             ranges,
             warnings,
         })
-    }
-
-    /// Returns a finding if the cluster could grant an id that a shard has stored or holds.
-    fn lost_grants(
-        &self,
-        leased: Option<&Leased>,
-        found: Option<&SequenceStatusBody>,
-    ) -> Option<Finding> {
-        let name = &self.name;
-        let Leased {
-            id,
-            is_stored,
-            shard,
-        } = leased?;
-        let what = match found {
-            None => format!("the shard has ids of the sequence {name}, which this cluster lacks"),
-            Some(found) if found.next.is_none_or(|next| value(next) > *id) => return None,
-            Some(_) if *is_stored => {
-                format!("the stored id {id} is above the mark of the sequence {name}")
-            }
-            Some(_) => format!("the leased id {id} is above the mark of the sequence {name}"),
-        };
-        let hint = "check --url; if this is the shards' cluster, run `highwater postgres convert` \
-            on all shards; see docs/reference/shards.md#recovery";
-        Some(Finding::new(what, hint).on(shard))
-    }
-
-    /// Returns the settings of a sequence that the cluster lacks, if the shards have used it.
-    fn lost_settings(&self, leased_id: Option<u64>) -> Option<SharedSettings> {
-        let parts = self.parts.iter();
-        if let Some(recorded) = parts.clone().find_map(|part| part.record?.settings) {
-            // The keys may have been widened since.
-            let is_outgrown = leased_id > Some(recorded.max_value);
-            let max_value = if is_outgrown {
-                self.usual_max(leased_id)
-            } else {
-                recorded.max_value
-            };
-            return Some(SharedSettings {
-                max_value,
-                ..recorded
-            });
-        }
-        // Without a record, the lowest start makes any local id count as a possible overlap.
-        let increments = parts.filter_map(|part| part.buffer).map(|it| it.increment);
-        let increment = increments.max().unwrap_or(1).max(1);
-        Some(SharedSettings {
-            start: (leased_id? - 1) % increment + 1,
-            increment,
-            max_value: self.usual_max(leased_id),
-            max_lease: LARGEST_RESERVE,
-            cache: 0,
-            time: None,
-        })
-    }
-
-    /// Returns the maximum of the narrowest key. Ids stay JSON numbers, unless they are already larger.
-    fn usual_max(&self, leased_id: Option<u64>) -> u64 {
-        if leased_id > Some(NUMBER_SAFE_MAX / 2) {
-            return self.column_max();
-        }
-        self.column_max().min(NUMBER_SAFE_MAX)
     }
 
     /// Fails if these keys would harm the users of another application's sequence. Returns a
@@ -252,8 +207,19 @@ impl Group<'_> {
         let Some(found) = found else {
             return Ok(None);
         };
-        if wanted.joins || self.parts.iter().any(Part::knows_sequence) {
+        if self.parts.iter().any(Part::knows_sequence) {
             return Ok(None);
+        }
+        let has_other_shards = u64::from(found.max_lease) == LARGEST_RESERVE;
+        // Those shards can neither record the listed ones, nor give up the ids that these have stored.
+        let unlisted = has_other_shards.then(|| {
+            Finding::new(
+                "the keys join sequences that databases outside this list may use",
+                "if those are shards of the same tables, run `convert` on all shards together next",
+            )
+        });
+        if wanted.joins {
+            return Ok(unlisted);
         }
         let max_value = value(found.max_value);
         let effect = if change == Change::Advance {
@@ -261,9 +227,9 @@ impl Group<'_> {
         } else if max_value < usage.max_value() {
             format!("inherit its lower maximum of {max_value}")
         } else {
-            return Ok(None);
+            return Ok(unlisted);
         };
-        if u64::from(found.max_lease) == LARGEST_RESERVE {
+        if has_other_shards {
             return Err(Finding::new(
                 format!(
                     "only databases that are not listed use the sequence {name}, and these keys would {effect}"

@@ -10,7 +10,7 @@ use super::Wanted;
 use crate::import::existing;
 use crate::postgres::buffer::Buffer;
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::keys::{Key, KeyPath, LocalSequence, Source};
+use crate::postgres::keys::{Binding, Key, KeyPath, LocalSequence, Source};
 use crate::postgres::names::Names;
 use crate::postgres::record::{NativeRange, SequenceRecord};
 use crate::postgres::rules;
@@ -63,7 +63,7 @@ pub(in crate::postgres) struct Local<'a> {
 impl Local<'_> {
     /// Returns the keys whose defaults call the sequence.
     pub(in crate::postgres) fn keys_with_default(&self) -> impl Iterator<Item = KeyPath> {
-        let keys = self.keys.iter().filter(|key| !key.is_called_by_name);
+        let keys = self.keys.iter().filter(|key| key.binding != Binding::Name);
         keys.map(|key| key.owned_path())
     }
 }
@@ -86,6 +86,14 @@ impl<'a> Part<'a> {
     pub(in crate::postgres) fn lost_keys(&self) -> impl Iterator<Item = &'a Key> {
         let keys = self.converted.iter().copied();
         keys.filter(|key| matches!(key.source, Source::Lost { .. }))
+    }
+
+    /// Returns the native keys that have lost their default but not their sequence, with that sequence.
+    pub(in crate::postgres) fn unbound_keys(
+        &self,
+    ) -> impl Iterator<Item = (&'a Key, &'a LocalSequence)> {
+        let keys = self.keys().filter(|key| key.binding == Binding::Lost);
+        keys.filter_map(|key| Some((key, key.source.local_sequence()?)))
     }
 
     /// Returns whether keys on this shard take their ids from the stand-in.

@@ -6,8 +6,10 @@ mod group;
 mod preview;
 mod ranges;
 mod reading;
+mod recovery;
 mod restoration;
 mod setting;
+mod unused;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -121,8 +123,19 @@ impl<'a> Plan<'a> {
             preview.warnings.extend(found.warnings);
         }
         let sequences = &comparison.sequences;
-        let is_native = sequences.iter().all(|it| it.decision.is_native())
-            && (!sequences.is_empty() || options.wanted.mode == Some(Mode::Native));
+        let is_native = is_native(surveys, sequences, &options.wanted);
+        // A sequence with another name would repeat the ids of the other shards.
+        let creates_all = !sequences.is_empty()
+            && sequences
+                .iter()
+                .all(|it| it.decision.change == Change::Create);
+        if options.wanted.joins && creates_all {
+            obstacles.push(Finding::new(
+                "--join has no sequence to join",
+                "list the other shards, or pass their --url, --prefix and --sequence; for a first \
+                 conversion, remove --join",
+            ));
+        }
         let needs_margin = |it: &PlannedSequence<'_>| {
             it.decision.lost_grants.is_some() || it.action() == Action::Convert
         };
@@ -147,6 +160,19 @@ impl<'a> Plan<'a> {
     }
 }
 
+/// Returns whether the run needs no link.
+fn is_native(surveys: &[Survey], sequences: &[PlannedSequence<'_>], wanted: &Wanted) -> bool {
+    if !sequences.is_empty() {
+        return sequences.iter().all(|it| it.decision.is_native());
+    }
+    let has_only_been_native =
+        |it: &Survey| it.records.shard.is_some() && !it.shard.setup.has_routines;
+    wanted.mode.map_or_else(
+        || surveys.iter().any(has_only_been_native),
+        |mode| mode == Mode::Native,
+    )
+}
+
 /// Returns the findings about the switches on one shard.
 async fn inspect(
     survey: &Survey,
@@ -160,37 +186,31 @@ async fn inspect(
             continue;
         };
         let mut keys: Vec<_> = part.locals.iter().flat_map(|it| it.keys.clone()).collect();
+        let limits = &decision.limits;
+        let mut first_id = limits.first_id;
+        let mut last_id = None;
         if !decision.is_native() {
             switched.extend(&part.locals);
-        } else if decision.ranges.count > 0 {
+        } else if let Some(&[first, last]) = decision.ranges.expected.get(&survey.shard.id) {
             keys.extend(&part.converted);
+            first_id = first;
+            last_id = Some(last);
         } else {
             continue;
         }
-        // A constraint on the remainder accepts only one of two consecutive ids. Any shard may get the
-        // last native range.
-        let limits = &decision.limits;
-        let distance =
-            (decision.ranges.size * decision.ranges.count).max(decision.settings.increment);
-        let ids = [
-            limits.first_id,
-            (limits.first_id + distance).min(limits.max_value),
-        ];
-        for key in keys
-            .iter()
-            .filter(|key| !key.is_inherited && !key.is_free_sequence())
+        // A constraint on the remainder accepts only one of two consecutive ids.
+        let second_id = (first_id + decision.settings.increment).min(limits.max_value);
+        let ids = Vec::from_iter([first_id, second_id].into_iter().chain(last_id));
+        let mut rejections = constraints::test(&survey.shard, &keys, &ids).await?;
+        for problem in rejections
+            .problems
+            .iter_mut()
+            .filter(|_| decision.is_native())
         {
-            let mut rejections = constraints::test(&survey.shard, key, ids).await?;
-            for problem in rejections
-                .problems
-                .iter_mut()
-                .filter(|_| decision.is_native())
-            {
-                problem.hint = format!("choose a smaller --range, or else: {}", problem.hint);
-            }
-            found.problems.extend(rejections.problems);
-            found.warnings.extend(rejections.warnings);
+            problem.hint = format!("choose a smaller --range, or else: {}", problem.hint);
         }
+        found.problems.extend(rejections.problems);
+        found.warnings.extend(rejections.warnings);
     }
     let uses = sequence_uses(survey, &switched).await?;
     match options.last_step {

@@ -97,6 +97,7 @@ impl PlannedSequence<'_> {
         let needs_default = group.parts.iter().any(|part| {
             if decision.is_native() {
                 return !part.converted.is_empty()
+                    || part.unbound_keys().next().is_some()
                     || part.locals.iter().any(|it| it.range.is_none());
             }
             !part.locals.is_empty()
@@ -110,7 +111,11 @@ impl PlannedSequence<'_> {
             .parts
             .iter()
             .any(|it| decision.change_of(it).is_some());
-        if changes_buffer || decision.ranges.count > 0 || decision.change == Change::Advance {
+        if changes_buffer
+            || decision.needs_discard()
+            || decision.ranges.count > 0
+            || decision.change == Change::Advance
+        {
             return Action::Configure;
         }
         Action::None
@@ -143,6 +148,15 @@ impl PlannedSequence<'_> {
                 format!("a shard has local ids where {name} has granted ids, from {start} on"),
                 "list all shards, so that each discards its buffer, and then search for repeated \
                  ids; see docs/reference/shards.md#keys-that-already-collide",
+            ));
+        }
+        if decision.ranges.are_small() {
+            warnings.push(Finding::new(
+                format!(
+                    "each new range of {name} has only {} ids",
+                    decision.ranges.size
+                ),
+                "if a shard may use more before the next `convert`, choose a larger --range",
             ));
         }
         let column_max = group.column_max();

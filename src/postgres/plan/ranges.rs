@@ -10,16 +10,22 @@ use std::fmt::{self, Display};
 use std::num::NonZeroU64;
 
 use super::group::{Group, Local, Part};
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::margin::{CounterId, Limits};
-use crate::postgres::positions;
+use super::reading::Reading;
+use super::unused::Holder;
+use crate::postgres::error::Finding;
+use crate::postgres::margin::{Counter, CounterId, Limits};
 use crate::postgres::record::NativeRange;
-use crate::postgres::shard::{Shard, each};
+use crate::postgres::shard::{Shard, ShardId};
 
 /// The size of a range for a wide key. The default maximum has room for 9,000 of them.
 const WIDE_RANGE_IDS: u64 = 1_000_000_000_000;
 /// A range for a narrow key has this fraction of the remaining ids.
 const NARROW_RANGE_DIVISOR: u64 = 128;
+/// The ranges of all shards together have at most this fraction of the remaining ids, so that they
+/// can be renewed.
+const ALL_RANGES_DIVISOR: u64 = 4;
+/// A smaller range may run out between two checks, so it gets a warning.
+const SMALL_RANGE_IDS: u64 = 10_000;
 /// A range is renewed once less than this fraction of it is left.
 const RENEWAL_DIVISOR: u64 = 4;
 /// The smallest range, in steps of its sequence. Half of it is left after its two free ends.
@@ -60,6 +66,7 @@ pub(super) struct RangeReading {
     range: NativeRange,
     /// The highest id that the sequence has reached or its keys have stored, in its range or not.
     pub(super) highest_id: u64,
+    next_value: u64,
     defect: Option<Defect>,
 }
 
@@ -70,36 +77,26 @@ pub(in crate::postgres) struct Ranges {
     /// The number of ids in each, including its free ends.
     pub(in crate::postgres) size: u64,
     pub(in crate::postgres) count: u64,
+    /// The ids that each sequence without the bounds of a range may use until it gets one.
+    pub(in crate::postgres) unconfined: BTreeMap<CounterId, [u64; 2]>,
+    /// The first and the last id of each shard's new ranges, unless other grants come first.
+    pub(super) expected: BTreeMap<ShardId, [u64; 2]>,
 }
 
 impl RangeReading {
-    pub(super) fn is_on(&self, shard: &Shard) -> bool {
-        self.id.0 == shard.id
-    }
-
-    pub(super) async fn new(
-        group: &Group<'_>,
-        part: &Part<'_>,
+    pub(super) fn new(
+        shard: &Shard,
         local: &Local<'_>,
         range: &NativeRange,
-    ) -> Result<Self, Error> {
-        let shard = part.shard();
+        counter: &Counter,
+    ) -> Self {
         let sequence = local.sequence;
-        // Rows move, and fixtures have ids of their own, so any shard can store an id of the range. The
-        // stored ids come first, because the position rises.
-        let stored_ids = each(&group.parts, async |other| {
-            positions::stored_id_within(other.shard(), &Vec::from_iter(other.keys()), range).await
-        });
-        let stored_id = stored_ids.await?.into_iter().max().unwrap_or(0);
-        let counter = positions::counter(shard, sequence, &local.keys).await?;
         let ids_left = range.last.saturating_sub(counter.first_unused_id());
         let size = (range.last - range.first).max(1);
         let defect = if !range.confines(sequence) {
             Some(Defect::BoundsLost)
         } else if !range.belongs_to(&shard.setup, &local.keys) {
             Some(Defect::Copied)
-        } else if stored_id >= counter.first_unused_id() {
-            Some(Defect::Behind)
         } else if ids_left < size / RENEWAL_DIVISOR {
             let percent_left =
                 u64::try_from(u128::from(ids_left) * 100 / u128::from(size)).unwrap_or(0);
@@ -107,12 +104,13 @@ impl RangeReading {
         } else {
             None
         };
-        Ok(Self {
+        Self {
             id: (shard.id, sequence.oid),
             range: range.clone(),
             highest_id: counter.highest_id(),
+            next_value: counter.first_unused_id(),
             defect,
-        })
+        }
     }
 }
 
@@ -120,34 +118,26 @@ impl Ranges {
     /// Decides the ranges for a group whose keys are or become native.
     pub(super) fn new(
         group: &Group<'_>,
-        readings: &[RangeReading],
+        reading: &Reading,
         limits: &Limits,
         requested: Option<NonZeroU64>,
     ) -> Result<Self, Finding> {
         let requested = requested.map(NonZeroU64::get);
-        let mut defects = BTreeMap::new();
-        for reading in readings {
-            let range = &reading.range;
-            // Either copy may have used the ids that the other has left.
-            let others = readings.iter().filter(|it| it.id != reading.id);
-            let former = group.parts.iter().flat_map(Part::former_ranges);
-            let mut taken = others.map(|it| it.range.bounds()).chain(former);
-            let overlaps = taken.any(|bounds| range.overlaps(bounds));
-            let is_outgrown = requested.is_some_and(|size| range.size < size);
-            let defect = (overlaps.then_some(Defect::Overlaps))
-                .or(reading.defect)
-                .or(is_outgrown.then_some(Defect::Outgrown));
-            defects.extend(defect.map(|defect| (reading.id, defect)));
-        }
-        let parts = group.parts.iter();
-        let new = parts.map(|it| {
-            it.locals.iter().filter(|it| it.range.is_none()).count() + it.restorations().len()
-        });
-        let count = (new.sum::<usize>() + defects.len()) as u64;
+        let unconfined = unconfined(group, &reading.ranges, limits);
+        let defects = defects(group, reading, &unconfined, requested);
+        let count_of = |part: &Part<'_>| {
+            let needs_range = |it: &&Local<'_>| {
+                it.range.is_none() || defects.contains_key(&(part.shard().id, it.sequence.oid))
+            };
+            (part.locals.iter().filter(needs_range).count() + part.restorations().len()) as u64
+        };
+        let count: u64 = group.parts.iter().map(count_of).sum();
+        let kept = (reading.ranges.len() - defects.len()) as u64;
 
         let remaining = limits.max_value - limits.first_id;
         let chosen = requested.or(group.parts.iter().find_map(|part| part.record?.range_size));
-        let usual = WIDE_RANGE_IDS.min(remaining / NARROW_RANGE_DIVISOR);
+        let divisor = NARROW_RANGE_DIVISOR.max((count + kept) * ALL_RANGES_DIVISOR);
+        let usual = WIDE_RANGE_IDS.min(remaining / divisor);
         let smallest = RANGE_STEPS_MIN.saturating_mul(
             group
                 .largest_increment()
@@ -163,12 +153,81 @@ impl Ranges {
                 "choose a smaller --range, or see docs/reference/shards.md#widen-a-key",
             ));
         }
+
+        let mut expected = BTreeMap::new();
+        let mut first = limits.first_id;
+        for part in group.parts.iter().filter(|part| count_of(part) > 0) {
+            let end = first + size * count_of(part);
+            expected.insert(part.shard().id, [first, end - 1]);
+            first = end;
+        }
         Ok(Self {
             defects,
             size,
             count,
+            unconfined,
+            expected,
         })
     }
+
+    pub(super) fn are_small(&self) -> bool {
+        self.count > 0 && self.size < SMALL_RANGE_IDS
+    }
+}
+
+/// Returns the ids of the sequences that no range confines. No table shows those of a free sequence.
+fn unconfined(
+    group: &Group<'_>,
+    readings: &[RangeReading],
+    limits: &Limits,
+) -> BTreeMap<CounterId, [u64; 2]> {
+    let mut unconfined = BTreeMap::new();
+    for part in &group.parts {
+        let shard = part.shard().id;
+        for Local { sequence, .. } in &part.locals {
+            let first = u64::try_from(sequence.min_value).unwrap_or(0);
+            let cap = limits.cap_of(shard, sequence);
+            unconfined.extend(cap.map(|cap| ((shard, sequence.oid), [first, cap])));
+        }
+    }
+    // A migration sets a rebuilt sequence to the highest stored id, so it has not used the lower ones.
+    for reading in readings
+        .iter()
+        .filter(|it| it.defect == Some(Defect::BoundsLost))
+    {
+        unconfined.insert(reading.id, [reading.next_value.saturating_sub(1); 2]);
+    }
+    unconfined
+}
+
+fn defects(
+    group: &Group<'_>,
+    reading: &Reading,
+    unconfined: &BTreeMap<CounterId, [u64; 2]>,
+    requested: Option<u64>,
+) -> BTreeMap<CounterId, Defect> {
+    let mut defects = BTreeMap::new();
+    for RangeReading {
+        id, range, defect, ..
+    } in &reading.ranges
+    {
+        // Either copy may have used the ids that the other has left.
+        let present = reading.ranges.iter().map(|it| (it.id, it.range.bounds()));
+        let others = present
+            .chain(unconfined.clone())
+            .filter(|(other, _)| other != id);
+        let former = group.parts.iter().flat_map(Part::former_ranges);
+        let mut taken = others.map(|(_, bounds)| bounds).chain(former);
+        let overlaps = taken.any(|bounds| range.overlaps(bounds));
+        let is_behind = reading.repeating.contains(&Holder::Sequence(*id));
+        let is_outgrown = requested.is_some_and(|size| range.size < size);
+        let defect = (overlaps.then_some(Defect::Overlaps))
+            .or(*defect)
+            .or(is_behind.then_some(Defect::Behind))
+            .or(is_outgrown.then_some(Defect::Outgrown));
+        defects.extend(defect.map(|defect| (*id, defect)));
+    }
+    defects
 }
 
 /// Returns the bounds for a sequence that steps by `increment`, given the ids above `previous` up to

@@ -1,7 +1,10 @@
 //! Reads the ids that the shards of one shared sequence have used or hold.
 
+use std::collections::BTreeSet;
+
 use super::group::{Group, Part, Scope};
 use super::ranges::RangeReading;
+use super::unused::Holder;
 use crate::postgres::error::Error;
 use crate::postgres::margin::Counter;
 use crate::postgres::positions;
@@ -18,6 +21,12 @@ pub(super) struct Reading {
     pub(super) leased: Option<Leased>,
     /// Whether a shard has leased ids without a buffer, so that only its stored ones are known.
     pub(super) has_unknown_leases: bool,
+    /// The highest id that a buffer or a native range has had.
+    pub(super) held_id: u64,
+    /// The holders of unused ids that would repeat.
+    pub(super) repeating: BTreeSet<Holder>,
+    /// The cluster that has granted the ids, if the present one has yet to recover them.
+    pub(super) former_cluster: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,7 +37,7 @@ pub(super) struct Leased {
 }
 
 impl Part<'_> {
-    async fn read(&self, group: &Group<'_>, ranges: &[RangeReading]) -> Result<Reading, Error> {
+    async fn read(&self, group: &Group<'_>) -> Result<Reading, Error> {
         let shard = self.shard();
         let mut reading = Reading::default();
         // The role may be unable to read a table that is not selected.
@@ -39,8 +48,14 @@ impl Part<'_> {
             &[]
         };
         let mut stored_id = positions::stored_id(shard, keys).await?;
-        for local in self.locals.iter().filter(|it| it.range.is_none()) {
+        for local in &self.locals {
             let mut counter = positions::counter(shard, local.sequence, &local.keys).await?;
+            if let Some(range) = local.range {
+                reading
+                    .ranges
+                    .push(RangeReading::new(shard, local, range, &counter));
+                continue;
+            }
             if let Some(original) = self.survey.records.before_cap(local.sequence) {
                 counter.max_value = original.max_value.unsigned_abs();
             }
@@ -59,8 +74,9 @@ impl Part<'_> {
             .filter_map(|it| Some(it.range.as_ref()?.mark))
             .fold(held_id, u64::max);
         reading.has_unknown_leases = stored_id > 0 && held_id == 0;
-        let own_ranges = ranges.iter().filter(|it| it.is_on(shard));
-        stored_id = own_ranges.map(|it| it.highest_id).fold(stored_id, u64::max);
+        reading.held_id = held_id;
+        let native_ids = reading.ranges.iter().map(|it| it.highest_id);
+        stored_id = native_ids.fold(stored_id, u64::max);
         let leased = Leased {
             id: stored_id.max(held_id),
             is_stored: stored_id >= held_id,
@@ -72,20 +88,18 @@ impl Part<'_> {
 }
 
 impl Group<'_> {
-    pub(super) async fn read(&self) -> Result<Reading, Error> {
-        let mut all = Reading::default();
-        // Each range needs the connections of all shards, so they take turns.
-        for part in &self.parts {
-            for local in &part.locals {
-                if let Some(range) = local.range {
-                    all.ranges
-                        .push(RangeReading::new(self, part, local, range).await?);
-                }
-            }
+    pub(super) async fn read(&self, former_cluster: Option<String>) -> Result<Reading, Error> {
+        let mut all = Reading {
+            former_cluster,
+            ..Reading::default()
+        };
+        if self.scope == Scope::Selected {
+            all.repeating = self.find_repeating().await?;
         }
-        for reading in each(&self.parts, async |part| part.read(self, &all.ranges).await).await? {
+        for reading in each(&self.parts, async |part| part.read(self).await).await? {
             all.counters.extend(reading.counters);
-
+            all.ranges.extend(reading.ranges);
+            all.held_id = all.held_id.max(reading.held_id);
             all.stand_in_id = all.stand_in_id.max(reading.stand_in_id);
             all.leased = all.leased.max(reading.leased);
             all.has_unknown_leases |= reading.has_unknown_leases;

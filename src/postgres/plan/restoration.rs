@@ -1,5 +1,7 @@
 //! Matches the converted keys of a shard with the sequences that they had before their switch.
 
+use std::collections::BTreeSet;
+
 use super::decision::Decision;
 use super::group::Part;
 use crate::postgres::error::{Error, Finding};
@@ -29,24 +31,29 @@ impl<'a> Part<'a> {
         // The other records describe sequences that still exist.
         let exists = |it: &LocalRecord| self.survey.has_sequence(&it.original.relation);
         let mut unused: Vec<_> = locals.filter(|it| !exists(it)).collect();
+        let paths: BTreeSet<_> = unused.iter().flat_map(|it| it.keys.clone()).collect();
+        let supplied = |record: &LocalRecord, key: &Key| {
+            let path = key.owned_path();
+            let is_renamed = !paths.contains(&path);
+            record.keys.contains(&path)
+                || is_renamed && record.relation_oids.contains(&key.relation_oid)
+        };
         let mut keys = self.converted.clone();
         keys.sort_by_key(|key| key.is_inherited);
 
         let mut restorations: Vec<Restoration<'a>> = Vec::new();
         while let Some(first) = keys.first().copied() {
-            let path = first.owned_path();
-            let by_path = unused.iter().position(|it| it.keys.contains(&path));
-            // If one table and one record are left, the table was renamed.
+            let found = unused.iter().position(|it| supplied(it, first));
+            // If one table and one record are left, the table was renamed and restored.
             let is_last = unused.len() == 1
                 && keys
                     .iter()
                     .all(|it| it.is_inherited || it.path() == first.path());
-            let recorded = by_path
+            let recorded = found
                 .or(is_last.then_some(0))
                 .map(|position| unused.remove(position));
             let belongs = |key: &mut &Key| {
-                key.path() == first.path()
-                    || recorded.is_some_and(|it| it.keys.contains(&key.owned_path()))
+                key.path() == first.path() || recorded.is_some_and(|it| supplied(it, key))
             };
             let mut own: Vec<_> = keys.extract_if(.., belongs).collect();
             own.sort_by_key(|key| {

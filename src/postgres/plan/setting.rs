@@ -4,6 +4,7 @@ use super::Wanted;
 use super::group::{Group, Part, Scope};
 use crate::postgres::buffer::Mode;
 use crate::postgres::error::Finding;
+use crate::postgres::keys::Binding;
 use crate::postgres::record::SharedSettings;
 
 impl Group<'_> {
@@ -35,7 +36,7 @@ impl Group<'_> {
             .parts
             .iter()
             .any(|part| part.record.is_some_and(|it| it.mode == Some(Mode::Native)));
-        if self.keys().any(|key| key.is_called_by_name) || is_native && requested.is_none() {
+        if self.keys().any(|key| key.binding == Binding::Name) || is_native && requested.is_none() {
             return Some(Mode::Native);
         }
         // A new shard follows the others.

@@ -4,6 +4,7 @@ import json
 import re
 import shlex
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 from conversion import CHECK_FAILED, CONFLICT, MARGIN, Conversion, Database
 from nodes import PATIENCE, wait_until
@@ -124,6 +125,26 @@ class Installation(Reports):
         with self.assertRaises(errors.DependentObjectsStillExist):
             shard.run("DROP SCHEMA highwater CASCADE", "postgres")
 
+    def test_token_that_may_only_read_fails_check(self):
+        shard = self.shard()
+        self.convert(shard)
+        token = self.cluster.token("reader", "--scope", "read")
+        shard.run(f"ALTER USER MAPPING FOR PUBLIC SERVER highwater OPTIONS (SET password '{token}')", "postgres")
+
+        (problem,) = self.problems(shard)
+
+        self.assertIn("its token cannot use a sequence", problem["what"])
+
+    def test_retired_sequence_of_a_dropped_table_fails_neither_check_nor_the_scheduled_job(self):
+        shard = self.shard("CREATE TABLE photos_old (id serial)")
+        self.convert(shard)
+        shard.run("DROP TABLE photos_old; CALL highwater.discard()", "postgres")
+        self.cluster.cli("sequence", "retire", f"{self.table}_old_id_seq")
+
+        shard.run("CALL highwater.fill_reserves()")
+
+        self.assertNotIn("warning", self.check(shard))
+
     def test_read_only_role_passes_check_and_detects_a_problem(self):
         shard = self.shard()
         self.convert(shard)
@@ -136,6 +157,49 @@ class Installation(Reports):
         shard.run("DROP USER MAPPING FOR PUBLIC SERVER highwater", "postgres")
         (problem,) = self.problems(shard.address("pipeline"))
         self.assertIn("cannot use listener 1", problem["what"])
+
+
+class StoredIds(Reports):
+    def setUp(self):
+        super().setUp()
+        self.shards = [self.shard(key="serial"), self.shard(key="serial")]
+        self.convert(*self.shards)
+
+    def test_unused_id_of_a_buffer_that_a_shard_stores_fails_check_until_convert_discards_it(self):
+        first, second = self.shards
+        for holder, storer in [(first, first), (first, second)]:
+            loaded = holder.insert() + 1
+            storer.run(f"INSERT INTO photos VALUES ({loaded})")
+
+            (problem,) = self.problems(*self.shards)
+
+            self.assertIn("has unused ids that a shard already stores", problem["what"])
+            self.convert(*self.shards)
+            self.check(*self.shards)
+            self.assert_shared(holder.insert(), above=loaded)
+
+    def test_moved_rows_and_concurrent_inserts_pass_check(self):
+        first, second = self.shards
+        second.run(f"INSERT INTO photos VALUES ({first.insert()})")
+
+        with ThreadPoolExecutor() as pool, first.connect() as writer:
+            checked = pool.submit(self.check, *self.shards)
+            while not checked.done():
+                writer.execute(f"INSERT INTO {self.table} DEFAULT VALUES")
+
+        self.assertIn("0 problems", checked.result())
+
+    def test_id_far_above_the_mark_needs_an_explicit_advance(self):
+        mark = self.cluster.mark(self.sequence)
+        self.shards[0].run("INSERT INTO photos VALUES (2000000000)")
+
+        (obstacle,) = self.obstacles(*self.shards)
+
+        self.assertIn("the stored id 2000000000", obstacle["what"])
+        self.assertEqual(self.cluster.mark(self.sequence), mark)
+        self.cluster.cli("sequence", "advance", self.sequence, 2_000_000_000, "--yes")
+        self.convert(*self.shards)
+        self.check(*self.shards)
 
 
 class Caps(Reports):
@@ -292,6 +356,26 @@ class Sharing(Reports):
 
         self.assertEqual(planned["cluster_change"], "advance")
         self.assert_shared(late.insert(), above=2_000_000_000)
+
+    def test_join_without_the_prefix_of_the_other_shards_is_refused(self):
+        self.convert(self.shard(), "--prefix", "billing.")
+        late = self.shard()
+
+        (obstacle,) = self.obstacles(late, "--join")
+
+        self.assertIn("--prefix", obstacle["hint"])
+        (planned,) = self.convert(late, "--join", "--prefix", "billing.")["sequences"]
+        self.assertEqual(planned["cluster_change"], "join")
+
+    def test_shard_that_joins_alone_gets_warnings_until_all_are_converted_together(self):
+        first, late = self.shard(), self.shard()
+        self.convert(first, "--max-age", "1s")
+
+        self.assertIn("on all shards together", self.cluster.convert(late))
+
+        self.assertRegex(self.check(first, late), "(?s)is not recorded as a shard.*only some shards limit the age")
+        self.convert(first, late, "--table", self.table, "--max-age", "1s")
+        self.assertNotIn("warning", self.check(first, late))
 
     def test_lower_maximum_of_unlisted_databases_is_inherited_only_with_join(self):
         self.convert(self.shard("SELECT setval('photos_id_seq', 5000000)", key="serial"))

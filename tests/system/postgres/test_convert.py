@@ -398,9 +398,10 @@ class Check(Conversion):
         self.assertIn("0 problems", self.check(shard.address("app")))
         self.assertEqual(shard.insert(), before + 1)
 
-    def test_stored_id_fails_only_above_the_mark(self):
+    def test_stored_id_of_a_worker_fails_only_above_the_mark(self):
         shard = self.shard()
         self.convert(shard)
+        self.cluster.cli("next", self.sequence)
         mark = self.cluster.mark(self.sequence)
 
         shard.run(f"INSERT INTO photos VALUES ({mark})")

@@ -154,7 +154,9 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
     let mut surveys = Survey::read_all(args.shards.connect().await?).await?;
     Survey::find_keys_in_cluster(&mut surveys, &client).await?;
     if args.native {
-        surveys.iter_mut().for_each(Survey::include_all_named);
+        for survey in &mut surveys {
+            survey.include_all_named(&options.wanted.selection);
+        }
     }
     let mut plan = Plan::new(&surveys, &client, &options).await?;
 
@@ -289,7 +291,10 @@ fn cells(planned: &Planned) -> [String; 7] {
     let buffer = match planned.mode {
         Some(Mode::ReserveMs(time)) => format!("reserve {}", duration(time)),
         Some(Mode::MaxAgeMs(time)) => format!("max age {}", duration(time)),
-        Some(Mode::Native) => "native".to_owned(),
+        Some(Mode::Native) => match planned.range_size {
+            Some(size) => format!("native, {size} ids"),
+            None => "native".to_owned(),
+        },
         None => "none".to_owned(),
     };
     let action = match planned.action {

@@ -1,0 +1,173 @@
+//! Decides whether the cluster has lost grants of one shared sequence, and the mark and the settings
+//! that recover it.
+//!
+//! The rules are those of "Recovery" in docs/reference/shards.md.
+
+use std::num::NonZeroU64;
+
+use highwater_common::sequence::NUMBER_SAFE_MAX;
+use highwater_common::wire::SequenceStatusBody;
+
+use super::decision::LARGEST_RESERVE;
+use super::group::Group;
+use super::reading::{Leased, Reading};
+use crate::import::existing::value;
+use crate::postgres::error::Finding;
+use crate::postgres::margin::Usage;
+use crate::postgres::record::SharedSettings;
+
+/// An id that no shard has leased may advance its sequence by this fraction of the remaining ids.
+const STRAY_DIVISOR: u64 = 10;
+const HINT: &str = "check --url; if this is the shards' cluster, run `highwater postgres convert` \
+    on all shards; see docs/reference/shards.md#recovery";
+
+impl Reading {
+    /// Returns the mark that covers the lost grants.
+    pub(super) fn recovered_mark(
+        &self,
+        usage: &Usage,
+        known: Option<SharedSettings>,
+        old_high: Option<u64>,
+        margin: Option<NonZeroU64>,
+    ) -> Option<u64> {
+        let leased_id = self.leased.as_ref().map(|it| it.id);
+        let max_value = known.map_or(usage.column_max, |it| it.max_value);
+        let with_margin = |id| id + usage.margin_above(id, max_value, margin);
+        // Workers have continued from the restored mark, even if the shards are far below it.
+        if margin.is_some() {
+            return old_high.max(leased_id).map(with_margin);
+        }
+        if self.has_unknown_leases {
+            return old_high.max(leased_id.map(with_margin));
+        }
+        old_high.max(leased_id)
+    }
+}
+
+impl Group<'_> {
+    /// Returns the cluster that the shards have recorded, if that is not the `present` one.
+    pub(in crate::postgres) fn former_cluster(&self, present: &str) -> Option<String> {
+        // A detached copy keeps the records of its original, but none of its ids.
+        let parts = self.parts.iter().filter(|part| !part.uses_stand_in());
+        let mut recorded = parts.filter_map(|part| part.record?.cluster.as_ref());
+        recorded.find(|it| *it != present).cloned()
+    }
+
+    /// Returns a finding if the cluster could grant an id again.
+    pub(super) fn lost_grants(
+        &self,
+        reading: &Reading,
+        found: Option<&SequenceStatusBody>,
+    ) -> Option<Finding> {
+        let leased = reading.leased.as_ref();
+        if let Some(finding) = leased.and_then(|it| self.id_above_mark(it, found)) {
+            return Some(finding);
+        }
+        // The mark may have passed the listed shards' ids since, or be below those of other users.
+        let former = reading.former_cluster.as_ref()?;
+        let what = format!("the shards' cluster {former} was restored or replaced");
+        Some(Finding::new(what, HINT))
+    }
+
+    fn id_above_mark(
+        &self,
+        leased: &Leased,
+        found: Option<&SequenceStatusBody>,
+    ) -> Option<Finding> {
+        let name = &self.name;
+        let id = leased.id;
+        let what = match found {
+            None => format!("the shard has ids of the sequence {name}, which this cluster lacks"),
+            Some(found) if found.next.is_none_or(|next| value(next) > id) => return None,
+            Some(_) if leased.is_stored => {
+                format!("the stored id {id} is above the mark of the sequence {name}")
+            }
+            Some(_) => format!("the leased id {id} is above the mark of the sequence {name}"),
+        };
+        Some(Finding::new(what, HINT).on(&leased.shard))
+    }
+
+    /// Fails if a stored id is far above every grant. It may be a sentinel or a typo, and a mark can
+    /// never be lowered.
+    pub(super) fn require_no_stray_id(
+        &self,
+        reading: &Reading,
+        found: &SequenceStatusBody,
+    ) -> Result<(), Finding> {
+        let Some(Leased { id, shard, .. }) = &reading.leased else {
+            return Ok(());
+        };
+        let granted_id = value(found.high.unwrap_or(found.start)).max(reading.held_id);
+        let max_value = value(found.max_value).min(self.column_max());
+        if id.saturating_sub(granted_id) <= max_value.saturating_sub(granted_id) / STRAY_DIVISOR {
+            return Ok(());
+        }
+        let name = &self.name;
+        let what = format!(
+            "the stored id {id} is above the mark of the sequence {name}, by more than 10% of its remaining ids"
+        );
+        let hint = "if that id is a mistake, change or delete its row; otherwise advance the \
+            sequence as in docs/reference/shards.md#load-rows-with-their-ids";
+        Err(Finding::new(what, hint).on(shard))
+    }
+
+    /// Fails if a lost sequence was created again with values that are too close together for blocks.
+    pub(super) fn require_recorded_increment(
+        &self,
+        found: &SequenceStatusBody,
+    ) -> Result<(), Finding> {
+        let increment = value(found.increment);
+        let Some(recorded) = self
+            .recorded_settings()
+            .filter(|it| it.increment > increment)
+        else {
+            return Ok(());
+        };
+        let name = &self.name;
+        Err(Finding::new(
+            format!(
+                "the sequence {name} had the increment {}, but has {increment} in this cluster",
+                recorded.increment
+            ),
+            format!(
+                "check --url; if this is the shards' cluster, run `highwater sequence retire {name}` and \
+                 `highwater sequence create {name} --start {} --increment {} --max-value {} --max-lease {}`",
+                recorded.start, recorded.increment, recorded.max_value, recorded.max_lease
+            ),
+        ))
+    }
+
+    fn recorded_settings(&self) -> Option<SharedSettings> {
+        self.parts.iter().find_map(|part| part.record?.settings)
+    }
+
+    /// Returns the settings of a sequence that the cluster lacks, if the shards have used it.
+    pub(super) fn lost_settings(&self, leased_id: Option<u64>) -> Option<SharedSettings> {
+        if let Some(mut recorded) = self.recorded_settings() {
+            // The keys of an exhausted sequence may have been widened since.
+            if leased_id > Some(recorded.max_value.saturating_sub(recorded.increment)) {
+                recorded.max_value = self.usual_max(leased_id);
+            }
+            return Some(recorded);
+        }
+        // Without a record, the lowest start makes any local id count as a possible overlap.
+        let buffers = self.parts.iter().filter_map(|part| part.buffer);
+        let increment = buffers.map(|it| it.increment).max().unwrap_or(1).max(1);
+        Some(SharedSettings {
+            start: (leased_id? - 1) % increment + 1,
+            increment,
+            max_value: self.usual_max(leased_id),
+            max_lease: LARGEST_RESERVE,
+            cache: 0,
+            time: None,
+        })
+    }
+
+    /// Returns the maximum of the narrowest key. Ids stay JSON numbers, unless they are already larger.
+    fn usual_max(&self, leased_id: Option<u64>) -> u64 {
+        if leased_id > Some(NUMBER_SAFE_MAX / 2) {
+            return self.column_max();
+        }
+        self.column_max().min(NUMBER_SAFE_MAX)
+    }
+}
