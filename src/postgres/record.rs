@@ -95,6 +95,7 @@ pub(super) struct LocalRecord {
     pub(super) range: Option<NativeRange>,
     pub(super) keys: BTreeSet<KeyPath>,
     /// The numbers of their tables, which a rename keeps and a restore does not.
+    #[serde(default)]
     pub(super) relation_oids: BTreeSet<u32>,
     /// The key that it belongs to.
     pub(super) owner: Option<KeyPath>,

@@ -119,14 +119,14 @@ impl Group<'_> {
     ) -> Result<Decision, Finding> {
         found.map_or(Ok(()), rules::require_active)?;
         let lost_grants = self.lost_grants(reading, found);
-        if let Some(found) = found.filter(|_| lost_grants.is_some()) {
-            self.require_no_stray_id(reading, found)?;
-            self.require_recorded_increment(found)?;
-        }
         let leased_id = reading.leased.as_ref().map(|it| it.id);
         let known = found
             .map(settings_of)
             .or_else(|| self.lost_settings(leased_id));
+        if let Some(settings) = known.filter(|_| lost_grants.is_some()) {
+            self.require_recorded_form(settings)?;
+            self.require_no_stray_id(reading, settings, found)?;
+        }
         let mut usage = Usage {
             counters: reading.counters.clone(),
             stand_in_id: reading.stand_in_id,
@@ -142,7 +142,7 @@ impl Group<'_> {
         let old_high = found.and_then(|found| found.high).map(value);
         let mut high = old_high;
         if lost_grants.is_some() {
-            high = reading.recovered_mark(&usage, known, old_high, wanted.margin);
+            high = high.max(reading.recovered_mark(&usage, known, wanted.margin));
         }
 
         let series = known.and_then(|settings| series(settings, high));

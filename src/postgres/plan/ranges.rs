@@ -66,7 +66,8 @@ pub(super) struct RangeReading {
     range: NativeRange,
     /// The highest id that the sequence has reached or its keys have stored, in its range or not.
     pub(super) highest_id: u64,
-    next_value: u64,
+    /// The ids that it may have used since it lost its bounds, unless a table shows them.
+    unconfined: Option<[u64; 2]>,
     defect: Option<Defect>,
 }
 
@@ -104,11 +105,19 @@ impl RangeReading {
         } else {
             None
         };
+        let position = counter.first_unused_id().saturating_sub(1);
+        let is_free = local.keys.iter().all(|key| key.is_free_sequence());
+        // Nothing shows which ranges a free sequence has crossed on its way.
+        let lowest_id = if is_free && !range.overlaps([position, position + 1]) {
+            u64::try_from(sequence.min_value).unwrap_or(0)
+        } else {
+            position
+        };
         Self {
             id: (shard.id, sequence.oid),
             range: range.clone(),
             highest_id: counter.highest_id(),
-            next_value: counter.first_unused_id(),
+            unconfined: (defect == Some(Defect::BoundsLost)).then_some([lowest_id, position]),
             defect,
         }
     }
@@ -190,13 +199,11 @@ fn unconfined(
             unconfined.extend(cap.map(|cap| ((shard, sequence.oid), [first, cap])));
         }
     }
-    // A migration sets a rebuilt sequence to the highest stored id, so it has not used the lower ones.
-    for reading in readings
-        .iter()
-        .filter(|it| it.defect == Some(Defect::BoundsLost))
-    {
-        unconfined.insert(reading.id, [reading.next_value.saturating_sub(1); 2]);
-    }
+    unconfined.extend(
+        readings
+            .iter()
+            .filter_map(|it| Some((it.id, it.unconfined?))),
+    );
     unconfined
 }
 

@@ -9,7 +9,7 @@ use highwater_common::sequence::NUMBER_SAFE_MAX;
 use highwater_common::wire::SequenceStatusBody;
 
 use super::decision::LARGEST_RESERVE;
-use super::group::Group;
+use super::group::{Group, Part};
 use super::reading::{Leased, Reading};
 use crate::import::existing::value;
 use crate::postgres::error::Finding;
@@ -22,25 +22,20 @@ const HINT: &str = "check --url; if this is the shards' cluster, run `highwater 
     on all shards; see docs/reference/shards.md#recovery";
 
 impl Reading {
-    /// Returns the mark that covers the lost grants.
+    /// Returns the lowest mark that covers the lost grants. The margin starts at the shards' ids and not
+    /// at the present mark, so that the advance of a restore or of an interrupted run counts towards it.
     pub(super) fn recovered_mark(
         &self,
         usage: &Usage,
         known: Option<SharedSettings>,
-        old_high: Option<u64>,
         margin: Option<NonZeroU64>,
     ) -> Option<u64> {
-        let leased_id = self.leased.as_ref().map(|it| it.id);
+        let id = self.leased.as_ref()?.id;
+        if margin.is_none() && !self.has_unknown_leases {
+            return Some(id);
+        }
         let max_value = known.map_or(usage.column_max, |it| it.max_value);
-        let with_margin = |id| id + usage.margin_above(id, max_value, margin);
-        // Workers have continued from the restored mark, even if the shards are far below it.
-        if margin.is_some() {
-            return old_high.max(leased_id).map(with_margin);
-        }
-        if self.has_unknown_leases {
-            return old_high.max(leased_id.map(with_margin));
-        }
-        old_high.max(leased_id)
+        Some(id + usage.margin_above(id, max_value, margin))
     }
 }
 
@@ -48,7 +43,9 @@ impl Group<'_> {
     /// Returns the cluster that the shards have recorded, if that is not the `present` one.
     pub(in crate::postgres) fn former_cluster(&self, present: &str) -> Option<String> {
         // A detached copy keeps the records of its original, but none of its ids.
-        let parts = self.parts.iter().filter(|part| !part.uses_stand_in());
+        let is_detached =
+            |it: &Part<'_>| it.shard().setup.has_stand_in && !it.survey.has_own_range();
+        let parts = self.parts.iter().filter(|part| !is_detached(part));
         let mut recorded = parts.filter_map(|part| part.record?.cluster.as_ref());
         recorded.find(|it| *it != present).cloned()
     }
@@ -92,13 +89,19 @@ impl Group<'_> {
     pub(super) fn require_no_stray_id(
         &self,
         reading: &Reading,
-        found: &SequenceStatusBody,
+        settings: SharedSettings,
+        found: Option<&SequenceStatusBody>,
     ) -> Result<(), Finding> {
         let Some(Leased { id, shard, .. }) = &reading.leased else {
             return Ok(());
         };
-        let granted_id = value(found.high.unwrap_or(found.start)).max(reading.held_id);
-        let max_value = value(found.max_value).min(self.column_max());
+        // Only the stored ids show what the lost cluster has granted.
+        if found.is_none() && reading.has_unknown_leases {
+            return Ok(());
+        }
+        let mark = found.and_then(|it| it.high).map_or(settings.start, value);
+        let granted_id = mark.max(reading.held_id);
+        let max_value = settings.max_value.min(self.column_max());
         if id.saturating_sub(granted_id) <= max_value.saturating_sub(granted_id) / STRAY_DIVISOR {
             return Ok(());
         }
@@ -106,35 +109,55 @@ impl Group<'_> {
         let what = format!(
             "the stored id {id} is above the mark of the sequence {name}, by more than 10% of its remaining ids"
         );
-        let hint = "if that id is a mistake, change or delete its row; otherwise advance the \
-            sequence as in docs/reference/shards.md#load-rows-with-their-ids";
+        let creation = match found {
+            Some(_) => String::new(),
+            None => format!("run `{}`, and ", self.create_command(settings)),
+        };
+        let hint = format!(
+            "if that id is a mistake, correct the row or the native sequence that has it; otherwise \
+             {creation}advance the sequence as in docs/reference/shards.md#load-rows-with-their-ids"
+        );
         Err(Finding::new(what, hint).on(shard))
     }
 
-    /// Fails if a lost sequence was created again with values that are too close together for blocks.
-    pub(super) fn require_recorded_increment(
-        &self,
-        found: &SequenceStatusBody,
-    ) -> Result<(), Finding> {
-        let increment = value(found.increment);
-        let Some(recorded) = self
-            .recorded_settings()
-            .filter(|it| it.increment > increment)
-        else {
+    /// Fails if a lost sequence was created again, with settings that change the meaning of its ids.
+    pub(super) fn require_recorded_form(&self, settings: SharedSettings) -> Result<(), Finding> {
+        let Some(recorded) = self.recorded_settings() else {
+            return Ok(());
+        };
+        let difference = if recorded.increment > settings.increment {
+            // The blocks of a client would overlap.
+            format!("the increment {}", recorded.increment)
+        } else if recorded.time.is_some() && settings.time.is_none() {
+            "a time layout".to_owned()
+        } else {
             return Ok(());
         };
         let name = &self.name;
         Err(Finding::new(
+            format!("the sequence {name} had {difference}, which it lacks in this cluster"),
             format!(
-                "the sequence {name} had the increment {}, but has {increment} in this cluster",
-                recorded.increment
-            ),
-            format!(
-                "check --url; if this is the shards' cluster, run `highwater sequence retire {name}` and \
-                 `highwater sequence create {name} --start {} --increment {} --max-value {} --max-lease {}`",
-                recorded.start, recorded.increment, recorded.max_value, recorded.max_lease
+                "check --url; if this is the shards' cluster, run `highwater sequence retire {name}` and `{}`",
+                self.create_command(recorded)
             ),
         ))
+    }
+
+    fn create_command(&self, settings: SharedSettings) -> String {
+        let SharedSettings {
+            start,
+            increment,
+            max_value,
+            max_lease,
+            cache,
+            time,
+        } = settings;
+        let time = time.map(|it| format!(" --time {it}")).unwrap_or_default();
+        format!(
+            "highwater sequence create {} --start {start} --increment {increment} --max-value {max_value} \
+             --max-lease {max_lease} --cache {cache}{time}",
+            self.name
+        )
     }
 
     fn recorded_settings(&self) -> Option<SharedSettings> {

@@ -380,7 +380,9 @@ class Setups(Conversion):
 
         replicated = shard.insert()
         wait_until(lambda: copy.run(f"TABLE {self.table}") == [(replicated,)])
-        self.assertEqual(self.convert(copy.address())["warnings"], [])
+        # The publisher is not listed, and nothing shows that it is no longer a shard.
+        (warning,) = self.convert(copy.address())["warnings"]
+        self.assertIn("databases outside this list", warning["what"])
         self.assert_shared(replicated, shard.insert(), *copy.run(f"INSERT INTO {self.table} DEFAULT VALUES RETURNING id")[0])
 
 

@@ -200,6 +200,16 @@ class Ranges(Native):
 
         self.assert_shared(used, first.value(take), second.value(take))
 
+    def test_free_sequence_that_has_crossed_another_range_renews_that_range(self):
+        first, second = (self.shard("CREATE SEQUENCE photos_any") for _ in range(2))
+        self.convert_natively(first, second, "--range", 1_000)
+        first.run("ALTER SEQUENCE photos_any NO MAXVALUE")
+        used = first.value("SELECT max(nextval('photos_any')) FROM generate_series(1, 2500)")
+
+        self.convert(first, second)
+
+        self.assertGreater(second.value("SELECT nextval('photos_any')"), used)
+
     def test_sequence_in_an_expression_needs_its_name_and_each_range_fits_its_column(self):
         schema = """CREATE SEQUENCE photos_n; CREATE TABLE invoices (id integer DEFAULT nextval('photos_n')::integer);
             CREATE SEQUENCE photos_b_id_seq; CREATE TABLE photos_b (tenant integer, id integer, PRIMARY KEY (tenant, id))"""
