@@ -148,6 +148,9 @@ impl<'a> Conversion<'a> {
             );
             return Err(Finding::new(what, "run the command again").into());
         }
+        if decision.is_native() {
+            self.claim().await?;
+        }
         self.import(&decision, Run::Real).await?;
         each(self.parts(), async |part| self.cap(part, &decision).await).await?;
 
@@ -161,6 +164,22 @@ impl<'a> Conversion<'a> {
         }
         each(self.parts(), async |part| self.fill(part, &decision).await).await?;
         Ok(decision)
+    }
+
+    /// Records the sequence's name before the cluster has it, as a buffer does for the other settings.
+    /// After an interruption, the next run would otherwise take it for another application's sequence.
+    async fn claim(&self) -> Result<(), Error> {
+        let record = SequenceRecord {
+            name: self.sequence.group.name.to_string(),
+            mode: Some(Mode::Native),
+            ..SequenceRecord::default()
+        };
+        let new = self.parts().iter().filter(|part| !part.knows_sequence());
+        each(new, async |part| {
+            part.shard().execute(&record.statement(), End::Commit).await
+        })
+        .await?;
+        Ok(())
     }
 
     /// Returns the record of a shard whose local sequences are capped.

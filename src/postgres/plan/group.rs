@@ -114,7 +114,7 @@ impl<'a> Part<'a> {
     }
 
     /// Returns whether `convert` or the scripts have chosen the sequence for this shard.
-    pub(super) fn knows_sequence(&self) -> bool {
+    pub(in crate::postgres) fn knows_sequence(&self) -> bool {
         !self.converted.is_empty() || self.buffer.is_some() || self.record.is_some()
     }
 }
