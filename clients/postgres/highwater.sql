@@ -1204,6 +1204,17 @@ IF to_regprocedure('highwater.take(text, regclass, regclass, regclass)') IS NOT 
     LANGUAGE plpgsql AS 'BEGIN RETURN highwater.next_id(sequence_name); END';
 END IF;
 
+-- Returns whether a refill has failed because its sequence is retired, and no default needs it. A dropped
+-- table leaves such a buffer behind. Only `convert` creates buffers, so guard.sql has defined `defaults`.
+CREATE OR REPLACE FUNCTION highwater.is_abandoned(name text, failure text) RETURNS boolean
+LANGUAGE plpgsql STRICT SET search_path FROM CURRENT AS $$
+BEGIN
+    IF failure !~ 'is retired|a purged range' THEN
+        RETURN false;
+    END IF;
+    RETURN NOT EXISTS (SELECT FROM highwater.defaults() WHERE sequence_name = name);
+END $$;
+
 -- Fills every reserve that is low or empty. Fails after the last one if it could not fill some.
 CREATE OR REPLACE PROCEDURE highwater.fill_reserves() LANGUAGE plpgsql AS $$
 DECLARE
@@ -1230,8 +1241,7 @@ BEGIN
         END IF;
         -- In an outage, only the first reserve waits for the nodes.
         failure := highwater.fill_reserve(name, first_failure IS NOT NULL, true);
-        -- A dropped table leaves its buffer behind. `check` reports a retired sequence that a key still uses.
-        IF failure OPERATOR(pg_catalog.!~) 'is retired|a purged range' THEN
+        IF failure IS NOT NULL AND NOT highwater.is_abandoned(name, failure) THEN
             failures := failures OPERATOR(pg_catalog.+) 1;
             first_failure := coalesce(first_failure, failure);
         END IF;
