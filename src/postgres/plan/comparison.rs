@@ -169,7 +169,8 @@ impl<'a> Comparison<'a> {
                     sequence.relation
                 ),
                 format!(
-                    "if its values are keys, run `highwater postgres convert --native` with --table {}; {}",
+                    "if nothing calls it, drop it; if its values are keys, run `highwater postgres convert \
+                     --native` with --table {}; {}",
                     sequence.relation,
                     sequence.mark_hint()
                 ),

@@ -167,6 +167,8 @@ class NodeTool(Tool):
         self.convert()
 
         self.assertIn(rejection, self.push(old))
+        # Prisma leaves this sequence behind, and `check` asks to drop it.
+        self.server.run("DROP SEQUENCE IF EXISTS photos_id_seq")
         self.cluster.postgres("check", self.server.address())
 
         self.assertIn(no_drift, self.push(declared))
