@@ -19,6 +19,7 @@ from unittest import mock
 from conversion import CHECK_FAILED, NUMBERS, Conversion, Database
 from nodes import cli
 from postgres import Postgres, programs, unprivileged
+from psycopg import errors
 from shards import SCRIPT
 from tools import ROOT, run
 
@@ -176,7 +177,14 @@ class Trials(Shards):
         """Returns each damage that applies to this shard or to the cluster now."""
 
         def statement(kind, sql, **options):
-            return Damage(kind, sql, lambda: shard.run(f"SET highwater.guard = off; {sql}", "postgres"), **options)
+            def apply():
+                try:
+                    shard.run(f"SET highwater.guard = off; {sql}", "postgres")
+                except errors.UndefinedFunction as error:
+                    # A statement that drops the guard's switch fails in the guard, and thus damages nothing.
+                    self.assertIn("highwater.is_guarded()", str(error))
+
+            return Damage(kind, sql, apply, **options)
 
         def script(path):
             return Damage("older script", str(path.relative_to(ROOT)), lambda: run_script(shard, path))

@@ -224,7 +224,8 @@ class NewCluster(Recovery):
 
     def test_detached_database_with_a_dropped_table_needs_no_other_shard(self):
         self.sql("CREATE TABLE albums (id serial)")
-        ids = self.convert()
+        self.convert()
+        ids = self.insert(shards=["shard1"])
         self.sql("DROP TABLE albums")
         self.cluster.postgres("detach", self.shards[0], "--force", "--yes")
         self.replace_cluster()
