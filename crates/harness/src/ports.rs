@@ -1,9 +1,10 @@
 //! Port allocation for nodes, which must know each other's ports before any of them listens.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use rand::Rng;
+use socket2::{Domain, Socket, Type};
 
 use crate::HarnessError;
 
@@ -67,7 +68,7 @@ impl ClaimedPort {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         let claim = UdpSocket::bind(address)?;
         // A process unrelated to any harness may be listening on the TCP port.
-        TcpListener::bind(address)?;
+        probe(address)?;
         Ok(Self {
             address,
             _claim: claim,
@@ -81,9 +82,21 @@ impl ClaimedPort {
     }
 }
 
+/// Fails if a process listens on the address. The socket itself does not listen, because a child that
+/// another thread forks would hold it until its exec, and would block the port meanwhile.
+fn probe(address: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    Ok(socket)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::net::TcpListener;
+
+    use highwater_common::isolation::enter_own_process;
 
     use super::*;
 
@@ -100,7 +113,20 @@ mod tests {
     }
 
     #[test]
+    fn probe_that_a_child_still_holds_does_not_block_a_listener() {
+        let [claimed] = <[_; 1]>::try_from(ClaimedPort::claim(1).unwrap()).unwrap();
+
+        let _inherited = probe(claimed.address()).unwrap();
+
+        TcpListener::bind(claimed.address()).unwrap();
+    }
+
+    #[test]
     fn idle_claimed_port_cannot_be_claimed_again() {
+        // The child of another test would hold the dropped claim until its exec.
+        if !enter_own_process() {
+            return;
+        }
         let [claimed] = <[_; 1]>::try_from(ClaimedPort::claim(1).unwrap()).unwrap();
         let port = claimed.address().port();
 
