@@ -264,14 +264,14 @@ class Logging(ServerCase):
 
 
 class Deadlines(ServerCase):
-    def expire_on_grant(self):
-        """Moves the handle's clock past the deadline when the node receives a lease."""
-        return mock.patch.object(highwater._supply, "now", lambda: now() + 2 * PATIENCE * bool(self.server.leases))
+    def expire_on_grant(self, handle):
+        """Moves the handle's clock past the deadline when it has a grant. Any earlier, its refill would be overdue."""
+        return mock.patch.object(highwater._supply, "now", lambda: now() + 2 * PATIENCE * bool(handle._supply.buffer.left))
 
     def test_deadline_ends_a_call_whose_refills_succeed(self):
         photos = self.connect(range_max=1).sequence("photos")
 
-        with self.expire_on_grant():
+        with self.expire_on_grant(photos):
             self.assertRaisesRegex(highwater.Unavailable, "timed out waiting", photos.next_ids, 5)
 
         self.assertEqual((self.server.counts(), photos.next_id()), ([1], 1))
@@ -284,8 +284,9 @@ class Deadlines(ServerCase):
             task._thread.join(PATIENCE)
 
         with mock.patch.multiple(highwater._threads.ThreadTask, wait=miss_the_result, finish=mock.Mock()):
-            with self.expire_on_grant():
-                self.assertEqual(client.sequence("photos").next_id(), 1)
+            photos = client.sequence("photos")
+            with self.expire_on_grant(photos):
+                self.assertEqual(photos.next_id(), 1)
 
 
 class Copies(ServerCase):
