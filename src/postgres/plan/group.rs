@@ -20,7 +20,7 @@ use crate::postgres::survey::Survey;
 /// The highest id that PostgreSQL can store in an integer column.
 const BIGINT_MAX: u64 = i64::MAX.unsigned_abs();
 
-const INTEGER_MAX: u64 = i32::MAX.unsigned_abs() as u64;
+pub(super) const INTEGER_MAX: u64 = i32::MAX.unsigned_abs() as u64;
 
 /// The keys that share one sequence, on all shards.
 #[derive(Debug)]

@@ -9,13 +9,14 @@ use highwater_common::sequence::NUMBER_SAFE_MAX;
 use highwater_common::wire::SequenceStatusBody;
 
 use super::decision::LARGEST_RESERVE;
-use super::group::{Group, Part};
+use super::group::{Group, INTEGER_MAX, Part};
 use super::reading::{Leased, Reading};
 use crate::import::existing::value;
 use crate::postgres::error::Finding;
 use crate::postgres::margin::Usage;
 use crate::postgres::record::SharedSettings;
 
+const SMALLINT_MAX: u64 = i16::MAX.unsigned_abs() as u64;
 /// An id that no shard has leased may advance its sequence by this fraction of the remaining ids.
 const STRAY_DIVISOR: u64 = 10;
 const HINT: &str = "check --url; if this is the shards' cluster, run `highwater postgres convert` \
@@ -167,8 +168,11 @@ impl Group<'_> {
     /// Returns the settings of a sequence that the cluster lacks, if the shards have used it.
     pub(super) fn lost_settings(&self, leased_id: Option<u64>) -> Option<SharedSettings> {
         if let Some(mut recorded) = self.recorded_settings() {
-            // The keys of an exhausted sequence may have been widened since.
-            if leased_id > Some(recorded.max_value.saturating_sub(recorded.increment)) {
+            let is_exhausted =
+                leased_id > Some(recorded.max_value.saturating_sub(recorded.increment));
+            // The keys may have been widened since. Any other maximum is the user's own choice.
+            let is_type_limit = [SMALLINT_MAX, INTEGER_MAX].contains(&recorded.max_value);
+            if is_exhausted && is_type_limit || leased_id > Some(recorded.max_value) {
                 recorded.max_value = self.usual_max(leased_id);
             }
             return Some(recorded);
