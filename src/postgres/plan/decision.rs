@@ -26,6 +26,9 @@ use crate::postgres::rules;
 /// inserts per second. It also shows that `convert` has created a sequence.
 pub(super) const LARGEST_RESERVE: u64 = 100_000_000;
 
+const WIDEN_HINT: &str = "widen its keys and sequences, or add --skip for its tables; see \
+    docs/reference/shards.md#widen-a-key";
+
 /// The change to a sequence in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -147,7 +150,8 @@ impl Group<'_> {
 
         let series = known.and_then(|settings| series(settings, high));
         let limits = usage.limits(series, wanted.margin);
-        let limits = limits.map_err(|conflict| self.explain(&conflict))?;
+        let lost_settings = known.filter(|_| found.is_none());
+        let limits = limits.map_err(|conflict| self.explain(&conflict, lost_settings))?;
         let settings = known.unwrap_or_else(|| new_settings(&limits.settings));
         let at_least = limits
             .mark
@@ -284,7 +288,7 @@ impl Group<'_> {
         (at_least >= settings.start.max(1)).then_some(entry)
     }
 
-    fn explain(&self, conflict: &Conflict) -> Finding {
+    fn explain(&self, conflict: &Conflict, lost_settings: Option<SharedSettings>) -> Finding {
         let name = &self.name;
         match conflict {
             Conflict::NoRoom {
@@ -292,8 +296,9 @@ impl Group<'_> {
                 max_value,
             } => Finding::new(
                 format!("{name} has no ids left between {highest_id} and its maximum {max_value}"),
-                "widen its keys and sequences, or add --skip for its tables; see \
-                 docs/reference/shards.md#widen-a-key",
+                lost_settings
+                    .and_then(|settings| self.higher_maximum_hint(settings, *highest_id))
+                    .unwrap_or_else(|| WIDEN_HINT.to_owned()),
             ),
             Conflict::Blocks { size } => Finding::new(
                 format!("a shard may use blocks of {size} ids, but {name} has a smaller increment"),

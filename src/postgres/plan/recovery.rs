@@ -144,6 +144,22 @@ impl Group<'_> {
         ))
     }
 
+    /// Returns the fix for a lost and exhausted sequence, if its keys can store higher ids.
+    pub(super) fn higher_maximum_hint(
+        &self,
+        settings: SharedSettings,
+        highest_id: u64,
+    ) -> Option<String> {
+        let max_value = self.usual_max(Some(highest_id));
+        (max_value > settings.max_value).then(|| {
+            let command = self.create_command(SharedSettings {
+                max_value,
+                ..settings
+            });
+            format!("if its ids may exceed that maximum, run `{command}`, and then `convert` again")
+        })
+    }
+
     fn create_command(&self, settings: SharedSettings) -> String {
         let SharedSettings {
             start,

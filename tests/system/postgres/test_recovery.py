@@ -378,7 +378,7 @@ class Refusals(Recovery):
 
         self.assertIn("has no ids left", self.recover(code=CONFLICT))
 
-        self.cluster.cli("sequence", "create", SEQUENCE, "--max-value", 9_000_000)
+        self.run_hinted_commands()
         self.recover()
         self.assert_continues_above(5_000_000)
 
