@@ -42,6 +42,7 @@ with_test_packages() {
     { command -v unshare && command -v setpriv; } >/dev/null || wanted+=(util-linux)
     command -v mount >/dev/null || wanted+=(mount)
     command -v ip >/dev/null || wanted+=(iproute2)
+    [[ -x /usr/sbin/nft ]] || wanted+=(nftables)
     command -v xz >/dev/null || wanted+=(xz-utils)
     command -v script >/dev/null || wanted+=(bsdutils)
     command -v systemd-analyze >/dev/null || wanted+=(systemd)

@@ -10,6 +10,8 @@ mod docs;
 #[cfg(test)]
 mod mysql;
 #[cfg(test)]
+mod network;
+#[cfg(test)]
 mod observability;
 #[cfg(test)]
 mod postgres;

@@ -1,0 +1,39 @@
+//! Runs clusters in network namespaces, under faults of the network, of DNS and of their processes.
+
+use std::path::Path;
+
+use crate::clients::python::assert_unittest_passes;
+use crate::support::python::python;
+use crate::support::settings;
+
+const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/network");
+
+/// Runs the cases that these arguments of `run.py` select. The runner limits the time of each case.
+async fn assert_cases_pass(arguments: &[&str]) {
+    let mut command = python(Path::new(TESTS), "", &["run.py"]);
+    command.args(arguments);
+    command.env("HIGHWATER_TEST_PROGRAM", settings::program().path);
+
+    let output = command.output().await.unwrap();
+
+    let report = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}{errors}");
+}
+
+#[tokio::test]
+async fn model_counts_only_links_that_must_work() {
+    assert_unittest_passes(Path::new(TESTS), "test_model", &[]).await;
+}
+
+#[tokio::test]
+async fn majority_grants_and_status_is_true_under_seeded_faults() {
+    // In every checked state of these seeds, a majority has working links.
+    assert_cases_pass(&["--first", "6", "--seeds", "2", "--jobs", "4"]).await;
+}
+
+#[tokio::test]
+#[ignore = "extends the seeded faults: run scripts/test-release"]
+async fn majority_grants_and_status_is_true_in_fixed_scenarios() {
+    assert_cases_pass(&["--scenarios", "all", "--jobs", "4"]).await;
+}
