@@ -44,11 +44,12 @@ def main(program: str, size: str, case: str, directory: str) -> int:
     try:
         run_case(trial, case)
     except Violation as violation:
+        cpu_wait = trial.processes.cpu_wait_percent()
         trial.print_diagnosis()
         Path(directory).mkdir(parents=True, exist_ok=True)
         for log in SCRATCH.glob("*.log"):
             shutil.copy(log, directory)
-        print(f"violated {violation}")
+        print(f"violated {violation} [CPU wait {cpu_wait}%]")
         return 1
     print(f"{len(trial.load.grants)} requests granted")
     return 0

@@ -8,7 +8,9 @@ import select
 import signal
 import subprocess
 import threading
+import time
 from collections.abc import Sequence
+from pathlib import Path
 
 from faults import BlockedOutput, Down, Fault, Frozen, Restart, nodes_with, of_kind
 from topology import API_PORT, PEER_PORT, SCRATCH, address, at_node, host_name
@@ -113,6 +115,22 @@ class Processes:
             if node.id not in nodes_with(Down, faults):
                 node.start()
             node.send(signal.SIGSTOP if node.id in nodes_with(Frozen, faults) else signal.SIGCONT)
+
+    def cpu_wait_percent(self) -> int:
+        """Returns the largest share of a second that a thread of a node spends waiting for a CPU."""
+        before = self.cpu_wait_nanoseconds()
+        time.sleep(1)
+        after = self.cpu_wait_nanoseconds()
+        return max((after[thread] - before[thread] for thread in before.keys() & after.keys()), default=0) // 10**7
+
+    def cpu_wait_nanoseconds(self) -> dict[Path, int]:
+        waits = {}
+        for process in filter(None, (node.process for node in self.nodes.values())):
+            # A thread can exit at any moment.
+            with contextlib.suppress(OSError):
+                for thread in Path(f"/proc/{process.pid}/task").iterdir():
+                    waits[thread] = int((thread / "schedstat").read_text().split()[1])
+        return waits
 
     def check_alive(self) -> None:
         for node in self.nodes.values():
