@@ -1,12 +1,13 @@
 //! Value types, HTTP bodies, the rules for available voters and exhaustion, secret files,
-//! certificate trust, randomness, lock handling and platform-specific calls, shared by the Highwater
-//! crates.
+//! certificate trust, DNS lookups, randomness, lock handling and platform-specific calls, shared by
+//! the Highwater crates.
 //!
 //! This crate is internal. The `highwater` crate re-exports its public part.
 
 pub mod accept;
 pub mod clock;
 pub mod connection;
+pub mod dns;
 pub mod exhaustion;
 pub mod health;
 #[cfg(feature = "test-util")]

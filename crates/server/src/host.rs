@@ -1,4 +1,5 @@
-//! The node's access to the machine: TCP connections, the wall clock, and threads for blocking work.
+//! The node's access to the machine: DNS, TCP connections, the wall clock, and threads for blocking
+//! work.
 //!
 //! The simulation replaces them. There, a single thread runs everything in an order determined by
 //! the seed, and the network uses no real sockets.
@@ -8,7 +9,11 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
+use std::sync::LazyLock;
+use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use highwater_common::dns::{Answer, LookupError, Resolver};
 use highwater_common::platform::node::lower_thread_priority;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -95,6 +100,43 @@ pub(crate) async fn in_background<T: Send + 'static>(
     blocking(move || thread.join().unwrap_or_else(|panic| resume_unwind(panic))).await
 }
 
+/// How long the result of a lookup counts as current while the next lookup is slow.
+const LOOKUP_LIFETIME: Duration = Duration::from_secs(10);
+
+/// Returns the process's resolver, which looks up the host names of other nodes.
+pub(crate) fn resolver() -> &'static Resolver {
+    static RESOLVER: LazyLock<Resolver> = LazyLock::new(Resolver::default);
+    &RESOLVER
+}
+
+/// Returns the IP addresses that a recent lookup has found for an address.
+pub(crate) async fn current_addresses(of: &Address) -> Result<Vec<SocketAddr>, LookupError> {
+    #[cfg(test)]
+    if is_simulated() {
+        return Ok(vec![(turmoil::lookup(of.host()), of.port()).into()]);
+    }
+    let found = resolver().current(of.host(), of.port(), LOOKUP_LIFETIME);
+    found.await
+}
+
+/// Returns the IP addresses that any lookup has last found for an address. They are in doubt after
+/// `max_age`.
+pub(crate) async fn last_known_addresses(
+    of: &Address,
+    max_age: Duration,
+) -> Result<Answer, LookupError> {
+    if is_simulated() {
+        return Ok(Answer {
+            addresses: current_addresses(of).await?,
+            doubt: None,
+        });
+    }
+    resolver().last_known(of.host(), of.port(), max_age).await
+}
+
+/// How long a connection attempt runs alone before the host's next IP address is tried too.
+const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(100);
+
 /// The read half of a connection.
 pub(crate) trait ReadStream: AsyncRead + Send + Unpin + fmt::Debug {}
 impl<T: AsyncRead + Send + Unpin + fmt::Debug> ReadStream for T {}
@@ -125,17 +167,43 @@ impl Socket {
         }
     }
 
-    /// Connects to an address.
+    /// Connects to an address, provided that a recent lookup has found it.
     pub(crate) async fn connect(to: &Address) -> io::Result<Self> {
+        let addresses = current_addresses(to).await.map_err(io::Error::other)?;
+        Self::open(&addresses).await
+    }
+
+    /// Connects to the first of a host's IP addresses that accepts. Returns the last error if all
+    /// of them fail.
+    pub(crate) async fn open(addresses: &[SocketAddr]) -> io::Result<Self> {
+        let mut untried = addresses.iter();
+        let mut attempts = FuturesUnordered::new();
+        let mut last_error = io::ErrorKind::AddrNotAvailable.into();
+        loop {
+            attempts.extend(untried.next().map(|to| Self::open_one(*to)));
+            let ended = tokio::select! {
+                biased;
+                ended = attempts.next() => ended,
+                () = tokio::time::sleep(NEXT_ADDRESS_DELAY), if untried.len() > 0 => continue,
+            };
+            match ended {
+                Some(Ok(socket)) => return Ok(socket),
+                Some(Err(error)) => last_error = error,
+                None => return Err(last_error),
+            }
+        }
+    }
+
+    async fn open_one(to: SocketAddr) -> io::Result<Self> {
         #[cfg(test)]
         if is_simulated() {
-            let stream = turmoil::net::TcpStream::connect(to.as_str()).await?;
+            let stream = turmoil::net::TcpStream::connect(to).await?;
             return match SIMULATED_FIREWALL.get() {
                 Some(admit) => admit(stream).await,
                 None => stream.try_into(),
             };
         }
-        TcpStream::connect(to.as_str()).await?.try_into()
+        TcpStream::connect(to).await?.try_into()
     }
 }
 

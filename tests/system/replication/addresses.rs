@@ -23,7 +23,7 @@ use crate::support::process::http_client;
 const FIRST: &str = "http://127.0.0.1:7101";
 
 /// Runs a command whose arguments are separated by single spaces.
-fn run(words: &str) {
+pub(super) fn run(words: &str) {
     let (program, arguments) = words.split_once(' ').unwrap();
     let status = Command::new(program).args(arguments.split(' ')).status();
     assert!(status.unwrap().success(), "{words}");

@@ -1,3 +1,4 @@
 //! Replication across network namespaces.
 
 mod addresses;
+mod dns;

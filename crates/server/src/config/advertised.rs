@@ -5,7 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use tokio::net::{UdpSocket, lookup_host};
+use tokio::net::UdpSocket;
 
 use super::{Config, ConfigError};
 use crate::types::{Address, Member};
@@ -69,15 +69,6 @@ impl Address {
         self.ip().is_some_and(|ip| ip.is_loopback()) || self.host() == "localhost"
     }
 
-    /// Returns whether the address resolves, and only to other machines.
-    pub(crate) async fn is_remote(&self) -> bool {
-        let targets = lookup_host(self.as_str()).await;
-        let targets: Vec<SocketAddr> = targets.into_iter().flatten().collect();
-        // A socket can be bound only to an address of this machine.
-        let is_local = |at: &SocketAddr| std::net::UdpSocket::bind((at.ip(), 0)).is_ok();
-        !targets.is_empty() && !targets.iter().any(is_local)
-    }
-
     /// Returns the loopback address of this wildcard listener, which is where the system sends a
     /// connection to the wildcard.
     pub(crate) fn on_loopback(&self) -> Self {
@@ -99,12 +90,11 @@ impl Address {
         address.unwrap_or_else(|_too_long| self.clone())
     }
 
-    /// Returns the address of this wildcard listener on the route to `other`, or `None` if `other`
-    /// does not resolve or has no route.
-    pub(crate) async fn on_route_to(&self, other: &Self) -> Option<Self> {
+    /// Returns the address of this wildcard listener on the route to one of `targets`, or `None` if
+    /// there is no route.
+    pub(crate) async fn on_route_to(&self, targets: &[SocketAddr]) -> Option<Self> {
         let accepts_ipv6 = matches!(self.ip(), Some(IpAddr::V6(_)));
-        let targets: Vec<SocketAddr> = lookup_host(other.as_str()).await.ok()?.collect();
-        for target in targets {
+        for &target in targets {
             if (accepts_ipv6 || target.is_ipv4())
                 && let Some(ip) = source_ip(target).await
                 && let Some(address) = self.with_ip(ip).usable()

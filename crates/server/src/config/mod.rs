@@ -268,6 +268,16 @@ impl Config {
     /// Resolves the address to bind for a listener. Also fails if the listener would be exposed and
     /// `--insecure` is not set.
     pub(crate) fn bind_address(&self, kind: ListenerKind) -> Result<SocketAddr, ConfigError> {
+        self.bind_address_with(kind, &mut BTreeMap::new())
+    }
+
+    /// Works as [`Self::bind_address`] does, but looks up only a host that is not in `resolved`, and
+    /// adds it. Listeners usually share their host, and each lookup can take many seconds.
+    pub(crate) fn bind_address_with(
+        &self,
+        kind: ListenerKind,
+        resolved: &mut BTreeMap<String, SocketAddr>,
+    ) -> Result<SocketAddr, ConfigError> {
         let listen = self.listen_address(kind);
         // Such a host will never resolve, so the node must not wait for it.
         if let Some(fault @ (AddressFault::Url | AddressFault::Host)) = listen.fault() {
@@ -281,10 +291,16 @@ impl Config {
             address: listen.clone(),
             source,
         };
-        let mut found = listen.as_str().to_socket_addrs().map_err(unresolved)?;
-        let address = found
-            .next()
-            .ok_or_else(|| unresolved(io::ErrorKind::AddrNotAvailable.into()))?;
+        let mut address = match resolved.get(listen.host()) {
+            Some(address) => *address,
+            None => {
+                let mut found = listen.as_str().to_socket_addrs().map_err(unresolved)?;
+                let first = found.next();
+                first.ok_or_else(|| unresolved(io::ErrorKind::AddrNotAvailable.into()))?
+            }
+        };
+        resolved.insert(listen.host().to_owned(), address);
+        address.set_port(listen.port());
         self.check_exposure(kind, address)?;
         Ok(address)
     }

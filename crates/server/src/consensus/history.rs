@@ -38,8 +38,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::handle::{Leader, RaftHandle};
 use super::peer::comparison::{self, Comparer};
+use super::peer::dial;
 use super::peer::handler::Snapshot;
-use super::peer::handshake::{self, HandshakeError};
+use super::peer::handshake::HandshakeError;
 use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::{
     BootInfo, CommitPoint, Comparison, HistoryConflict, NodeHistory, PeerHello, PeerRefusal,
@@ -230,7 +231,7 @@ impl HistoryCheck {
     ) -> Result<BootInfo, HandshakeError> {
         let peer = hello.to.node;
         let peers = self.handle.peers();
-        let socket = handshake::connect(address, peers.limits()).await?;
+        let socket = dial::connect(peers.peer_auth(), address, hello, peers.limits()).await?;
         let at = socket.peer;
         let within = peers.limits().handshake * 2;
         // A stall of this node's disk must not count toward the vacancy of the peer's address.

@@ -56,11 +56,13 @@ impl Sockets {
 
     /// Binds the configured addresses.
     pub(super) fn bind(config: &Config) -> Result<Self, ServerError> {
+        let mut resolved = BTreeMap::new();
+        let mut bind_address = |kind| config.bind_address_with(kind, &mut resolved);
         // Validate all addresses before binding any.
-        let peers_at = config.bind_address(ListenerKind::Peers)?;
-        let api_at = config.bind_address(ListenerKind::Api)?;
+        let peers_at = bind_address(ListenerKind::Peers)?;
+        let api_at = bind_address(ListenerKind::Api)?;
         let admin_at = match &config.admin_listen {
-            Some(configured) => Some((configured, config.bind_address(ListenerKind::Admin)?)),
+            Some(configured) => Some((configured, bind_address(ListenerKind::Admin)?)),
             None => None,
         };
         let all = [(ListenerKind::Peers, peers_at), (ListenerKind::Api, api_at)].into_iter();
@@ -70,7 +72,7 @@ impl Sockets {
             protocols_at.push((
                 protocol,
                 configured,
-                config.bind_address(ListenerKind::Protocol(protocol))?,
+                bind_address(ListenerKind::Protocol(protocol))?,
             ));
         }
         let all = all.chain(

@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
+use highwater_common::dns::LookupFault;
 use openraft::errors::{InitializeError, RaftError};
 use tokio::sync::watch;
 use tracing::debug;
@@ -33,6 +34,7 @@ use self::initial_members::InitialMembers;
 use super::handle::RaftHandle;
 use super::peer::messages::{Probe, ProbeReply};
 use super::peer::probe::{ProbeError, probe};
+use crate::host;
 use crate::security::PeerAuth;
 use crate::store::{DataDir, FormationRecord, Identity, StoreError};
 use crate::types::{Address, ClusterId, Incarnation, Member, NodeId};
@@ -45,6 +47,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
 // Reasons that are logged while bootstrap waits for a member.
 const UNREACHABLE: &str = "unreachable";
+const UNRESOLVED: &str = "the DNS lookup of its host name fails or is slow";
 const OTHER_FILE: &str = "cluster file differs: use the same file on all nodes";
 /// A member that loses its directory after the record was created cannot return, and the cluster
 /// never starts without it.
@@ -447,11 +450,20 @@ fn missing(initial: &InitialMembers, replies: &Replies) -> BTreeMap<NodeId, &'st
     let file_hash = initial.file_hash();
     let others = initial.members.keys().filter(|id| **id != initial.node);
     let why = |id: &NodeId| match replies.get(id) {
+        None if is_unresolved(initial, *id) => Some((*id, UNRESOLVED)),
         None => Some((*id, UNREACHABLE)),
         Some(reply) if reply.file_hash != file_hash => Some((*id, OTHER_FILE)),
         Some(_) => None,
     };
     others.filter_map(why).collect()
+}
+
+/// Returns whether the lookups of a member's host name keep this node from probing it.
+fn is_unresolved(initial: &InitialMembers, id: NodeId) -> bool {
+    let member = initial.members.get(&id);
+    let trouble = member.and_then(|member| host::resolver().trouble(member.peer.host()));
+    // A slow lookup that has found addresses is no obstacle.
+    trouble.is_some_and(|it| it.error.fault != LookupFault::Slow || !it.has_addresses)
 }
 
 /// Probes the other members, and returns whether each has stored this record.
@@ -464,6 +476,7 @@ async fn all_have_adopted(
     let replies = probe_all(initial, own, wait_log).await;
     let others = record.members.keys().filter(|id| **id != record.node);
     let lacking = others.filter_map(|id| match replies.get(id) {
+        None if is_unresolved(initial, *id) => Some((*id, UNRESOLVED)),
         None => Some((*id, UNREACHABLE_BEFORE_INIT)),
         Some(reply) => match &reply.record {
             Some(held) if held.cluster == record.cluster => None,

@@ -19,6 +19,7 @@ use super::{MemberError, MembershipManager};
 use crate::consensus::bootstrap::initial_members::InitialMembers;
 use crate::consensus::handle::{Leader, left_ms};
 use crate::consensus::peer::messages::{Call, MemberChange, MemberChangeOutcome, Reply};
+use crate::host;
 use crate::types::{Address, Member, NodeId, StoredMembership};
 
 /// How long a node that has lost its leader waits before it suspects its recorded address. An
@@ -238,7 +239,10 @@ async fn wanted_address(own: &Address, recorded: &Address, remote: &[Address]) -
         return address.clone();
     }
     for other in remote {
-        if let Some(address) = own.on_route_to(other).await.filter(|at| !at.is_loopback()) {
+        if let Ok(targets) = host::current_addresses(other).await
+            && let Some(address) = own.on_route_to(&targets).await
+            && !address.is_loopback()
+        {
             return address;
         }
     }

@@ -8,10 +8,11 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use highwater_common::dns::LookupError;
 use serde::Serialize;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::frame::{Connection, Limits};
+use super::frame::Connection;
 use super::messages::{
     BootInfo, Hello, HelloReply, HistoryConflict, PROTOCOL_VERSION, PeerHello, PeerIdentity,
     PeerRefusal,
@@ -36,6 +37,15 @@ const MAGIC: [u8; 8] = *b"highwatr";
 /// The failure of a handshake.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandshakeError {
+    /// No lookup of the peer's host name has found an address yet.
+    #[error(transparent)]
+    Unresolved(#[from] LookupError),
+    /// The peer's host name has no current address, and the peer was not reached at the last one.
+    #[error("{lookup}, and its last known address fails: {cause}")]
+    LastAddress {
+        lookup: LookupError,
+        cause: Box<Self>,
+    },
     /// No connection could be opened.
     #[error(transparent)]
     Unreachable(io::Error),
@@ -68,11 +78,15 @@ pub(crate) enum HandshakeError {
     Outgrown,
 }
 
-/// Opens a connection to a peer's address.
-pub(crate) async fn connect(address: &Address, limits: Limits) -> Result<Socket, HandshakeError> {
-    let socket = timeout(limits.connect, Socket::connect(address)).await;
-    let socket = socket.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()));
-    socket.map_err(HandshakeError::Unreachable)
+impl HandshakeError {
+    /// Returns whether the dialed machine reported that no process listens at the address.
+    pub(crate) fn is_connection_refused(&self) -> bool {
+        match self {
+            Self::Unreachable(error) => error.kind() == io::ErrorKind::ConnectionRefused,
+            Self::LastAddress { cause, .. } => cause.is_connection_refused(),
+            _ => false,
+        }
+    }
 }
 
 /// Connects to a peer and completes the handshake. The test sets its own timeout.

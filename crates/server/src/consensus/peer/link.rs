@@ -2,7 +2,6 @@
 //! callers do not wait for a peer that is down.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
@@ -17,6 +16,7 @@ use tracing::{debug, info, warn};
 use super::channel::Channel;
 use super::comparison::Comparer;
 use super::crashes::CrashDetector;
+use super::dial;
 use super::frame::{Connection, Limits};
 use super::handshake::{self, HandshakeError};
 use super::messages::{BootInfo, PeerHello, PeerRefusal, Purpose};
@@ -284,7 +284,7 @@ impl Reconnector {
         } else {
             ComparisonOutcome::NotRequested
         };
-        let socket = handshake::connect(&self.address, self.limits).await?;
+        let socket = dial::connect(&self.peer_auth, &self.address, self.hello, self.limits).await?;
         let within = self.limits.handshake;
         let greeted = handshake::greet(socket, &self.peer_auth, &self.address, self.hello, within);
         let (connection, boot_info) = greeted.await?;
@@ -386,9 +386,7 @@ impl Reconnector {
             self.target.occupant().record_failure(error);
         }
         match error {
-            Some(HandshakeError::Unreachable(error))
-                if error.kind() == io::ErrorKind::ConnectionRefused =>
-            {
+            Some(error) if error.is_connection_refused() => {
                 self.checks.crashes.record_refusal(self.hello.to.node);
             }
             _ => self.checks.crashes.clear_refusal(self.hello.to.node),

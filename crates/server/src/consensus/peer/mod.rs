@@ -5,7 +5,7 @@
 //! - Outbound: `pool` keeps one `link` per peer, which reconnects its `channel`. `raft_network`
 //!   adapts them to openraft. `occupant` records which process a link found at its address.
 //!   `latest_members` keeps the pool from dialing replaced addresses. `rejection` decides whether a
-//!   peer's rejection makes this process exit.
+//!   peer's rejection makes this process exit. `dial` opens each TCP connection.
 //! - Inbound: `listener` accepts connections, and `rpc_server` passes calls to the trait in
 //!   `handler`. `foreign_dials` records connections from other clusters.
 //! - Both directions: `append` replicates the log, and `snapshot_transfer` copies snapshots.
@@ -21,6 +21,7 @@ pub(super) mod append;
 pub(super) mod channel;
 pub(super) mod comparison;
 pub(super) mod crashes;
+pub(super) mod dial;
 pub(super) mod foreign_dials;
 pub(super) mod frame;
 #[cfg(any(fuzzing, test))]

@@ -162,7 +162,7 @@ impl Occupant {
 enum Presence {
     /// The member replied, although the two nodes did not connect.
     Present,
-    /// Nothing replied.
+    /// Nothing replied at the member's address.
     Unknown,
     /// The machine replied, but the member did not.
     Absent,
@@ -171,6 +171,8 @@ enum Presence {
 impl Presence {
     fn shown_by(error: &HandshakeError) -> Self {
         match error {
+            // The member's host name may have another address than the one that was dialed.
+            HandshakeError::Unresolved(_) | HandshakeError::LastAddress { .. } => Self::Unknown,
             // No process listens at the address.
             HandshakeError::Unreachable(cause)
                 if cause.kind() == io::ErrorKind::ConnectionRefused =>
@@ -203,6 +205,7 @@ impl Presence {
 
 #[cfg(test)]
 mod tests {
+    use highwater_common::dns::{LookupError, LookupFault};
     use tokio::time::advance;
 
     use super::*;
@@ -271,6 +274,23 @@ mod tests {
         // The member was only paused.
         occupant.record_process(MEMBER);
         assert!(!occupant.is_vacant());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusal_at_an_outdated_address_counts_only_as_silence() {
+        let mut occupant = Occupant::default();
+        occupant.record_failure(&HandshakeError::LastAddress {
+            lookup: LookupError {
+                name: "node.test".to_owned(),
+                fault: LookupFault::Slow,
+            },
+            cause: Box::new(refused()),
+        });
+
+        advance(VACANCY_DELAY).await;
+        assert!(!occupant.is_vacant());
+        advance(SILENT_VACANCY_DELAY).await;
+        assert!(occupant.is_vacant());
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::handshake::{self, HandshakeError};
 use super::messages::{Hello, HelloReply, PeerRefusal, Probe, ProbeReply};
-use crate::host::Socket;
+use crate::host::{self, Socket};
 use crate::security::PeerAuth;
 use crate::types::{Address, NodeId};
 
@@ -23,7 +23,7 @@ pub(crate) enum ProbeError {
         /// The timeout.
         within: Duration,
     },
-    /// The connection or handshake failed, or the node rejected the probe.
+    /// The lookup, connection or handshake failed, or the node rejected the probe.
     #[error("{peer}: {reason}")]
     Refused {
         /// The probed address.
@@ -42,11 +42,14 @@ pub(crate) async fn probe(
     within: Duration,
 ) -> Result<ProbeReply, ProbeError> {
     let hello = Hello::Probe(probe);
-    let result = match timeout(within, Socket::connect(peer)).await {
-        Ok(Ok(socket)) => handshake::exchange_hello(socket, peer_auth, peer, &hello, within).await,
-        Ok(Err(error)) => Err(error.into()),
-        Err(_elapsed) => Err(HandshakeError::TimedOut),
+    let exchange = async {
+        // A reply can stop this node, so it must not come from an address that the host has lost.
+        let addresses = host::current_addresses(peer).await?;
+        let socket = timeout(within, Socket::open(&addresses)).await;
+        let socket = socket.map_err(|_elapsed| HandshakeError::TimedOut)??;
+        handshake::exchange_hello(socket, peer_auth, peer, &hello, within).await
     };
+    let result = exchange.await;
     let refused = |error: HandshakeError| ProbeError::Refused {
         peer: peer.clone(),
         reason: error.to_string(),

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use super::dial;
 use super::frame::{Connection, FRAME_BYTES_MAX, FrameReader, FrameWriter, Limits};
 use super::handler::{PeerService, Snapshot};
 use super::handshake;
@@ -95,7 +96,7 @@ pub(super) async fn send(
         Err(error) => return Err(read_error(&error)),
     };
     let dialed = async {
-        let socket = handshake::connect(address, limits).await?;
+        let socket = dial::connect(peer_auth, address, hello, limits).await?;
         handshake::greet(socket, peer_auth, address, hello, limits.handshake).await
     };
     let dialed = dialed.await;

@@ -6,6 +6,7 @@ mod bounds;
 mod calls;
 mod cluster;
 mod comparisons;
+mod dials;
 mod elections;
 mod forgeries;
 mod fuzz;

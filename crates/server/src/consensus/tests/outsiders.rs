@@ -5,11 +5,11 @@ use openraft::ChangeMembers;
 
 use super::stored::{StoredNode, cluster, sequence, stored_leader};
 use super::*;
-use crate::consensus::peer::comparison;
 use crate::consensus::peer::handshake::HandshakeError;
 use crate::consensus::peer::messages::{
     CommitPoint, Comparison, HistoryConflict, NodeHistory, PeerRefusal, Verdict,
 };
+use crate::consensus::peer::{comparison, dial};
 use crate::consensus::{RejectedByPeer, Retention};
 
 /// Dials `node` as node `from`, with a conflicting history and a later membership.
@@ -32,7 +32,7 @@ async fn dial_with_another_history(
         digest: None,
         membership_index: Some(1_000),
     };
-    let socket = handshake::connect(&member.peer, peers.limits()).await?;
+    let socket = dial::connect(peers.peer_auth(), &member.peer, hello, peers.limits()).await?;
     comparison::request(
         socket,
         peers.peer_auth(),

@@ -1,6 +1,8 @@
 //! The addresses of a node that joins, until it receives the membership. From then on, the
 //! consensus layer keeps them current.
 
+use std::net::{SocketAddr, UdpSocket};
+
 use highwater_client::{Client, NodeUrl};
 use highwater_common::wire::MemberBody;
 use tokio::time::{Instant, sleep};
@@ -8,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::join::{Joiner, REQUEST_TIMEOUT, RETRY_INTERVAL, client};
 use crate::config::{Config, ConfigError};
 use crate::consensus::{Call, Consensus, LogThrottle, MemberAddresses, Reply, left_ms};
+use crate::host;
 use crate::tasks::Tasks;
 use crate::types::{Address, ClusterId, Member, NodeId};
 
@@ -39,11 +42,22 @@ pub(super) async fn check_peer_address(
     }
     for url in urls {
         match url_address(url) {
-            Some(target) if target.is_remote().await => {}
+            Some(target) if is_remote(&target).await => {}
             _ => return Ok(()),
         }
     }
     Err(ConfigError::LoopbackJoin { peer: peer.clone() })
+}
+
+/// Returns whether the address resolves, and only to other machines.
+async fn is_remote(address: &Address) -> bool {
+    let targets = host::resolver().look_up(address.host(), address.port());
+    let Ok(targets) = targets.await else {
+        return false;
+    };
+    // A socket can be bound only to an address of this machine.
+    let is_local = |at: &SocketAddr| UdpSocket::bind((at.ip(), 0)).is_ok();
+    !targets.iter().any(is_local)
 }
 
 /// Replaces each wildcard with this machine's address on the route to the `--join` nodes.
@@ -58,8 +72,10 @@ async fn reachable_addresses(own: &MemberAddresses, urls: &[String]) -> Option<M
 async fn reachable_address(own: &Address, targets: &[Address]) -> Option<Address> {
     let mut found = own.usable();
     for target in targets {
-        if found.is_none() {
-            found = own.on_route_to(target).await;
+        if found.is_none()
+            && let Ok(addresses) = host::current_addresses(target).await
+        {
+            found = own.on_route_to(&addresses).await;
         }
     }
     found
