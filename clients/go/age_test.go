@@ -42,12 +42,12 @@ func TestCallRenewsARangeBeforeItExpires(t *testing.T) {
 func TestRangeThatExpiresInFlightServesOnlyEarlierCalls(t *testing.T) {
 	_, photos, leases := heldPhotos(t, Config{MaxAge: Age(time.Nanosecond)})
 	early := startBatch(background, photos, 5)
-	first := <-leases
+	first := receive(t, leases)
 	late := startBatch(background, photos, 15)
 	waitForDemand(t, photos, 20)
 	first.grant(1, 10)
-	(<-leases).grant(11, 10)
-	(<-leases).grant(21, 5)
+	receive(t, leases).grant(11, 10)
+	receive(t, leases).grant(21, 5)
 
 	equal(t, must(early())[0], 1)
 	equal(t, must(late())[0], 11)
@@ -59,7 +59,7 @@ func TestZeroMaxAgeSharesOneLeaseOfExactlyTheAwaitedIDs(t *testing.T) {
 	_, photos, leases := heldPhotos(t, Config{MaxAge: Age(0)})
 	ctx, cancel := context.WithCancel(background)
 	abandoned := startBatch(ctx, photos, 2)
-	stale := <-leases
+	stale := receive(t, leases)
 	cancel()
 	fails(t, errorOf(abandoned()), context.Canceled)
 	one := startBatch(background, photos, 1)
@@ -67,7 +67,7 @@ func TestZeroMaxAgeSharesOneLeaseOfExactlyTheAwaitedIDs(t *testing.T) {
 	two := startBatch(background, photos, 2)
 	waitForDemand(t, photos, 3)
 	stale.grant(1, 2)
-	(<-leases).grant(3, 3)
+	receive(t, leases).grant(3, 3)
 
 	equal(t, append(must(one()), must(two())...), []int64{3, 4, 5})
 }

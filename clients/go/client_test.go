@@ -73,9 +73,9 @@ func TestFaultsOfTheFakeGiveTheirOutcome(t *testing.T) {
 func TestRejectionAfterALostResponseHasAnUnknownOutcome(t *testing.T) {
 	client, _, leases := heldPhotos(t, Config{})
 	lease := start(func() (Grant, error) { return client.Lease(background, "photos", 1) })
-	lost := <-leases
+	lost := receive(t, leases)
 	lost.respond <- func(http.ResponseWriter) { panic(http.ErrAbortHandler) }
-	retry := <-leases
+	retry := receive(t, leases)
 	retry.reject("retired")
 
 	equal(t, fails(t, errorOf(lease()), ErrUnknownOutcome).Code, "retired")
@@ -129,14 +129,14 @@ func TestOnlyANewSequenceDropsTheBuffer(t *testing.T) {
 	client, photos, requests := heldPhotos(t, Config{})
 	create := func(status int) {
 		created := start(func() (any, error) { return nil, client.CreateSequence(background, "photos") })
-		(<-requests).respond <- func(w http.ResponseWriter) {
+		receive(t, requests).respond <- func(w http.ResponseWriter) {
 			w.WriteHeader(status)
 			fmt.Fprint(w, "{}")
 		}
 		must(created())
 	}
 	first := startBatch(background, photos, 1)
-	(<-requests).grant(1, 10)
+	receive(t, requests).grant(1, 10)
 	must(first())
 
 	create(http.StatusOK)

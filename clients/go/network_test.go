@@ -95,7 +95,7 @@ func TestTimeoutNamesALookupThatHangs(t *testing.T) {
 		return nil, context.Canceled
 	}
 	fails(t, errorOf(client.Lease(canceled(), "photos", 1)), ErrUnavailable)
-	<-started
+	receive(t, started)
 
 	ctx, cancel := context.WithTimeout(background, 0)
 	defer cancel()

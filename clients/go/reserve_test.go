@@ -142,5 +142,5 @@ func TestOnlyTheReadForTheReserveIsLocal(t *testing.T) {
 	client.headroom(ctx, "photos", 10, call{})
 
 	equal(t, must(state, public(err)), sequenceState{maxLease: 5, remaining: 1<<64 - 1})
-	equal(t, []string{<-queries, <-queries}, []string{"local", ""})
+	equal(t, []string{receive(t, queries), receive(t, queries)}, []string{"local", ""})
 }

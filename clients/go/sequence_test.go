@@ -80,8 +80,8 @@ func TestCanceledBatchUnblocksLaterCallersAndConsumesNothing(t *testing.T) {
 	_, photos, leases := heldPhotos(t, Config{})
 	ctx, cancel := context.WithCancel(background)
 	large := startBatch(ctx, photos, 15)
-	(<-leases).grant(1, 10)
-	<-leases
+	receive(t, leases).grant(1, 10)
+	receive(t, leases)
 	small := startBatch(background, photos, 2)
 	waitForDemand(t, photos, 17)
 
@@ -95,7 +95,7 @@ func TestRefillStartsAtTheLowWaterMarkAndReportsItsFailure(t *testing.T) {
 	errs := make(chan error, 100)
 	_, photos, leases := heldPhotos(t, Config{OnRefillError: func(_ string, err error) { errs <- err }})
 	first := startBatch(background, photos, 1)
-	(<-leases).grant(1, 10)
+	receive(t, leases).grant(1, 10)
 	must(first())
 	for id := int64(2); id <= 8; id++ {
 		equal(t, photos.refills.Load(), 1)
@@ -103,27 +103,27 @@ func TestRefillStartsAtTheLowWaterMarkAndReportsItsFailure(t *testing.T) {
 	}
 	equal(t, photos.refills.Load(), 2)
 
-	(<-leases).reject("denied")
+	receive(t, leases).reject("denied")
 
-	equal(t, fails(t, <-errs, ErrRefused).Code, "denied")
+	equal(t, fails(t, receive(t, errs), ErrRefused).Code, "denied")
 	equal(t, must(photos.Next(background)), 9)
 }
 
 func TestDiscardSharesNoRangeKeyOrConnectionWithEarlierRefills(t *testing.T) {
 	client, photos, leases := heldPhotos(t, Config{})
 	first := startBatch(background, photos, 9)
-	(<-leases).grant(1, 10)
+	receive(t, leases).grant(1, 10)
 	must(first())
-	stale := <-leases
+	stale := receive(t, leases)
 	// This lease leaves an idle connection.
 	lease := start(func() (Grant, error) { return client.Lease(background, "photos", 1) })
-	idle := <-leases
+	idle := receive(t, leases)
 	idle.grant(21, 1)
 	must(lease())
 
 	client.Discard()
 	next := startBatch(background, photos, 1)
-	fresh := <-leases
+	fresh := receive(t, leases)
 	stale.grant(11, 10)
 	fresh.grant(31, 10)
 
@@ -134,7 +134,7 @@ func TestDiscardSharesNoRangeKeyOrConnectionWithEarlierRefills(t *testing.T) {
 func TestDiscardFailsALeaseInFlight(t *testing.T) {
 	client, _, leases := heldPhotos(t, Config{})
 	lease := start(func() (Grant, error) { return client.Lease(background, "photos", 1) })
-	pending := <-leases
+	pending := receive(t, leases)
 	client.Discard()
 	pending.grant(1, 1)
 	fails(t, errorOf(lease()), ErrUnknownOutcome)
@@ -144,30 +144,30 @@ func TestDiscardedRefillThatRepeatsIDsReachesACaller(t *testing.T) {
 	errs := make(chan error, 100)
 	_, photos, leases := heldPhotos(t, Config{OnRefillError: func(_ string, err error) { errs <- err }})
 	first := startBatch(background, photos, 9)
-	(<-leases).grant(1, 10)
+	receive(t, leases).grant(1, 10)
 	must(first())
-	stale := <-leases
+	stale := receive(t, leases)
 	photos.Discard()
 	stale.grant(5, 10)
-	fails(t, <-errs, ErrFenced)
+	fails(t, receive(t, errs), ErrFenced)
 
 	equal(t, fails(t, errorOf(photos.Next(background)), ErrFenced).Outcome(), OutcomeUnknown)
 
 	next := startBatch(background, photos, 1)
-	(<-leases).grant(100, 10)
+	receive(t, leases).grant(100, 10)
 	equal(t, must(next()), []int64{100})
 }
 
 func TestCloseFailsWaitingAndLaterCalls(t *testing.T) {
 	client, photos, leases := heldPhotos(t, Config{})
 	waiting := startBatch(background, photos, 1)
-	<-leases
+	receive(t, leases)
 	photos.Close()
 	fails(t, errorOf(waiting()), ErrClosed)
 	fails(t, errorOf(photos.Next(background)), ErrClosed)
 
 	waiting = startBatch(background, must(client.Sequence("photos")), 1)
-	<-leases
+	receive(t, leases)
 	client.Close()
 	fails(t, errorOf(waiting()), ErrClosed)
 	fails(t, errorOf(client.Sequence("photos")), ErrClosed)

@@ -41,16 +41,6 @@ func manyNames(w *worker, count int) ([]*Sequence, <-chan heldRead) {
 	return handles, reads
 }
 
-func receive[T any](t *testing.T, channel <-chan T) (value T) {
-	t.Helper()
-	select {
-	case value = <-channel:
-	case <-time.After(patience):
-		t.Fatal("nothing arrived")
-	}
-	return value
-}
-
 // slotUse returns the number of taken slots and the number of queued handles.
 func (w *worker) slotUse() [2]int {
 	slots := &w.photos.client.slots

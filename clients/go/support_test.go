@@ -66,6 +66,16 @@ func waitUntil(t *testing.T, condition func() bool) {
 	}
 }
 
+func receive[T any](t *testing.T, channel <-chan T) (value T) {
+	t.Helper()
+	select {
+	case value = <-channel:
+	case <-time.After(patience):
+		t.Fatal("nothing arrived")
+	}
+	return value
+}
+
 func writeFile(t *testing.T, content string, mode os.FileMode) string {
 	path := filepath.Join(t.TempDir(), "file")
 	succeed(os.WriteFile(path, []byte(content), mode))
@@ -157,8 +167,12 @@ func start[T any](call func() (T, error)) func() (T, error) {
 		done <- err
 	}()
 	return func() (T, error) {
-		err := <-done
-		return value, err
+		select {
+		case err := <-done:
+			return value, err
+		case <-time.After(patience):
+			panic("the call did not return")
+		}
 	}
 }
 

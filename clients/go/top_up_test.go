@@ -137,7 +137,7 @@ func (w *worker) runUntilHeld(matches func(exchange) bool, serve func(exchange) 
 	}
 	return func() {
 		close(released)
-		<-ended
+		receive(w.t, ended)
 	}
 }
 

@@ -200,7 +200,7 @@ class Loops(AioCase):
         async def main():
             await self.start_held_refill()
             with ThreadPoolExecutor() as pool:
-                return pool.submit(self.next_id_before_the_refill_expires).result()
+                return pool.submit(self.next_id_before_the_refill_expires).result(PATIENCE)
 
         self.assertEqual(asyncio.run(main()), 1)
 

@@ -9,6 +9,7 @@ import itertools
 import json
 import os
 import shutil
+import signal
 import socket
 import ssl
 import sys
@@ -1012,6 +1013,7 @@ class Forks(Case):
         client = self.client(node.address)
         photos = client.sequence("photos")
         stop = threading.Event()
+        self.addCleanup(stop.set)
         taken: list[int] = []
 
         def take() -> None:
@@ -1061,6 +1063,7 @@ def child_takes(photos: highwater.Sequence, count: int) -> list[int]:
     child = os.fork()
     if child == 0:
         try:
+            signal.alarm(int(PATIENCE))  # ends a child that has deadlocked
             with open(writer, "w") as out:
                 json.dump([photos.next_id() for _ in range(count)], out)
         finally:

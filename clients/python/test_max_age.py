@@ -84,8 +84,8 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
         for _ in range(calls):
             self.time += pause
             ids.append(await photos.next_id())
-            while photos._supply._refill is not None:
-                await asyncio.sleep(0)
+            await settle()
+            self.assertIsNone(photos._supply._refill)
         return ids
 
     async def test_quiet_worker_leases_one_id_per_call(self):

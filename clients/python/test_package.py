@@ -197,7 +197,9 @@ class Logging(ServerCase):
         return handler
 
     def wait_for_chained_refills(self):
+        deadline = now() + PATIENCE
         while any(thread.name.startswith("highwater-") for thread in threading.enumerate()):
+            self.assertLess(now(), deadline, "each refill starts another")
             wait_for_client_threads()
 
     def test_refill_does_not_wait_for_a_handler_that_takes_an_id(self):

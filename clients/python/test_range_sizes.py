@@ -19,6 +19,7 @@ from unittest import mock
 import highwater
 from highwater._sizing import Sizer
 from highwater.testing import FakeCluster
+from test_highwater import PATIENCE
 
 RECORD = Path(__file__).resolve().parents[2] / "tests/conformance/range_sizes.txt"
 HEADER = """\
@@ -157,7 +158,7 @@ def simulate(name: str, case: Case) -> str:
             lines[-1] += f" {granted} {self.threshold} {self.is_quiet:d}"
 
     with mock.patch("highwater._supply.Sizer", RecordingSizer):
-        asyncio.run(worker.run(case), debug=False)
+        asyncio.run(asyncio.wait_for(worker.run(case), PATIENCE), debug=False)
     return "\n".join(["", *lines, f"# waits: {worker.waits}, wasted ids: {worker.wasted}", ""])
 
 

@@ -507,6 +507,7 @@ class Refills(Simulation):
         """Returns a worker whose first read or top-up is in flight."""
         worker = self.worker(HOUR)
         while not worker.photos._supply._reserve.is_read_due:
+            self.assertLess(worker.last_id, 1_000, "no read becomes due")
             worker.call(0.1)
         if kind is Kind.TOP_UP:
             worker.pass_time(REQUEST_TIME)

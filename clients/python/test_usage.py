@@ -139,7 +139,7 @@ class Snapshots(ServerCase):
             client.discard_all()
             release.set()
 
-            self.assertEqual((lease.result().first, len(set(self.server.keys())), len(self.server.peers)), (2, 2, 2))
+            self.assertEqual((lease.result(PATIENCE).first, len(set(self.server.keys())), len(self.server.peers)), (2, 2, 2))
 
     def test_dropped_grant_of_a_lease_in_flight_is_fenced(self):
         client = self.connect()

@@ -202,7 +202,9 @@ mod tests {
     const WAIT_LIMIT: Duration = Duration::from_secs(20);
 
     async fn wait_until_granted(cluster: &FakeCluster, leases: u64) {
+        let deadline = Instant::now() + WAIT_LIMIT;
         while cluster.leases() < leases {
+            assert!(Instant::now() < deadline, "no lease arrives");
             sleep(Duration::from_millis(5)).await;
         }
     }

@@ -5,6 +5,8 @@ use std::process::{Output, Stdio};
 
 use highwater_common::isolation::isolated_command;
 
+use super::command::wait_for_output;
+
 /// The exit code and output of one CLI run.
 pub(crate) struct CliOutput {
     pub(crate) exit: i32,
@@ -34,7 +36,7 @@ pub(crate) fn highwater_with_stdin(arguments: &[&str], input: &str) -> CliOutput
         status,
         stdout,
         stderr,
-    } = child.wait_with_output().unwrap();
+    } = wait_for_output(child);
     CliOutput {
         exit: status.code().unwrap(),
         out: String::from_utf8(stdout).unwrap(),

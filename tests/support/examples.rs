@@ -4,6 +4,7 @@ use std::path::Path;
 
 use highwater_common::isolation::isolated_command;
 
+use super::command::output_of;
 use super::manual::read_page;
 
 /// A documented command and its output.
@@ -89,12 +90,12 @@ pub(crate) fn console_examples(page: &str) -> Vec<(String, String)> {
 pub(crate) fn run(directory: &Path, urls: &str, command: &str) -> (String, String) {
     let binary = env!("CARGO_BIN_EXE_highwater");
     let script = format!("highwater() {{ '{binary}' \"$@\"; }}; {command}");
-    let output = isolated_command("sh")
-        .args(["-c", &script])
-        .env("HIGHWATER_URL", urls)
-        .current_dir(directory)
-        .output()
-        .unwrap();
+    let output = output_of(
+        isolated_command("sh")
+            .args(["-c", &script])
+            .env("HIGHWATER_URL", urls)
+            .current_dir(directory),
+    );
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (text(output.stdout), text(output.stderr))
 }

@@ -77,6 +77,11 @@ impl Terminal {
 
     /// Waits for the program to exit. Returns its status and the final screen.
     pub(crate) fn ended(&mut self) -> (ExitStatus, Screen) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while self.child.try_wait().unwrap().is_none() {
+            assert!(Instant::now() < deadline, "the program did not exit");
+            thread::sleep(POLL_INTERVAL);
+        }
         let status = self.child.wait().unwrap();
         if let Some(reader) = self.reader.take() {
             reader.join().unwrap();

@@ -23,6 +23,14 @@ const run = promisify(execFile);
 
 for (const name of ["URL", "TOKEN_FILE", "CA_CERT", "CLUSTER_ID", "RESERVE"]) delete process.env[`HIGHWATER_${name}`];
 
+// The runner of Node.js 18 has no timeout, so a promise that never settles would block the suite.
+const FILE_TIMEOUT_MS = 5 * 60_000;
+const watchdog = setTimeout(() => {
+  console.error(`${process.argv[1]} has not finished after ${FILE_TIMEOUT_MS / 1_000} s`);
+  process.exit(1);
+}, FILE_TIMEOUT_MS);
+watchdog.unref();
+
 const root = mkdtempSync(join(tmpdir(), "highwater-node-"));
 process.on("exit", () => rmSync(root, { recursive: true, force: true }));
 

@@ -8,6 +8,7 @@ use std::panic::{self, AssertUnwindSafe};
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::task::Poll;
 use std::time::Instant;
 use std::{process, thread};
@@ -162,22 +163,22 @@ fn child_does_not_block_on_locks_that_other_threads_held() {
     let parent = Parent::start();
     let photos = parent.client.sequence_sized("photos", 10..=10).unwrap();
     photos.blocking().next_id().unwrap();
-    let running = AtomicBool::new(false);
+    let (start, started) = mpsc::sync_channel(1);
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     let done = AtomicBool::new(false);
 
     let children = thread::scope(|scope| {
         scope.spawn(|| {
-            while !done.load(Ordering::Relaxed) {
-                running.store(true, Ordering::Release);
+            start.send(()).unwrap();
+            // The scope waits for this thread even after a panic, which leaves `done` unset.
+            while !done.load(Ordering::Relaxed) && Instant::now() < deadline {
                 // Each of these calls spends most of its time holding a lock.
                 drop(parent.client.nodes());
                 parent.client.discard(photos.name());
                 photos.discard();
             }
         });
-        while !running.load(Ordering::Acquire) {
-            thread::yield_now();
-        }
+        started.recv_timeout(WAIT_TIMEOUT).unwrap();
         let children = [(); 16].map(|()| {
             parent.fork(|| {
                 parent.client.discard(photos.name());

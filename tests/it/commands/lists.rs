@@ -7,6 +7,7 @@ use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 
 use crate::support::cli::{highwater, highwater_with_stdin};
+use crate::support::command::output_of;
 use crate::support::node::{Node, populated_data_dir, serve_args, wait_until_ready};
 
 /// Creates a backup that contains the sequence `photos`, and returns its path.
@@ -203,13 +204,13 @@ async fn oversized_lists_are_rejected_under_a_memory_cap() {
 
     for (file, cause) in &lists {
         for arguments in [&["sequence", "import"][..], &restore] {
-            let output = isolated_command("sh")
-                .args(["-c", "ulimit -v 2097152 && exec \"$@\"", "sh"])
-                .arg(env!("CARGO_BIN_EXE_highwater"))
-                .args(arguments)
-                .arg(file)
-                .output()
-                .unwrap();
+            let output = output_of(
+                isolated_command("sh")
+                    .args(["-c", "ulimit -v 2097152 && exec \"$@\"", "sh"])
+                    .arg(env!("CARGO_BIN_EXE_highwater"))
+                    .args(arguments)
+                    .arg(file),
+            );
 
             let error = String::from_utf8_lossy(&output.stderr);
             assert_eq!(output.status.code(), Some(2), "{file}: {error}");

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use crate::support::cli::highwater;
 use crate::support::cluster::{WAIT_TIMEOUT, program, wait_for_log};
+use crate::support::command::output_of;
 use crate::support::node::{Node, highwater_command, serve_args, wait_until_ready};
 use crate::support::terminal_output::capture_terminal_output;
 
@@ -54,14 +55,14 @@ async fn next_prints_one_id_per_line_from_one_lease() {
 /// output.
 fn bash(script: &str, url: &str) -> String {
     let binary = env!("CARGO_BIN_EXE_highwater");
-    let output = isolated_command("bash")
-        .args([
-            "-c",
-            &format!("highwater() {{ '{binary}' \"$@\"; }}; {script}"),
-        ])
-        .env("URL", url)
-        .output()
-        .unwrap();
+    let output = output_of(
+        isolated_command("bash")
+            .args([
+                "-c",
+                &format!("highwater() {{ '{binary}' \"$@\"; }}; {script}"),
+            ])
+            .env("URL", url),
+    );
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     String::from_utf8(output.stdout).unwrap()
 }

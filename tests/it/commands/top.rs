@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use crate::support::cli::{highwater, highwater_with_stdin};
 use crate::support::cluster::{create_sequence, three_nodes};
+use crate::support::command::output_of;
 use crate::support::node::{Node, serve_args, wait_until_ready};
 use crate::support::terminal::Terminal;
 
@@ -113,10 +114,7 @@ async fn json_prints_one_object_per_refresh_until_pipe_closes() {
     let listed = format!("'{PROGRAM}' sequence list --url {} >&2", cluster.urls()[0]);
     let script = format!("{listed}; {top} | head -n 2; exit ${{PIPESTATUS[0]}}");
 
-    let output = isolated_command("bash")
-        .args(["-c", &script])
-        .output()
-        .unwrap();
+    let output = output_of(isolated_command("bash").args(["-c", &script]));
 
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
@@ -145,10 +143,7 @@ async fn ranking_covers_the_sequences_beyond_the_first_page() {
     for (flags, first) in [("", "users"), ("--prefix tenant", "tenant-z")] {
         let script =
             format!("'{PROGRAM}' top --json --interval 100ms {flags} --url {url} | head -n 1");
-        let output = isolated_command("bash")
-            .args(["-c", &script])
-            .output()
-            .unwrap();
+        let output = output_of(isolated_command("bash").args(["-c", &script]));
 
         let sample: Value = serde_json::from_slice(&output.stdout).unwrap();
         assert_eq!(sample["sequences"][0]["sequence"], first);

@@ -1,6 +1,7 @@
 //! Tests of boundary values and counts, and of clients that compete for one sequence.
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use highwater::chaos::LocalCluster;
 use highwater::client::Client;
@@ -226,6 +227,7 @@ async fn burst_on_new_sequence_is_granted_or_retryable() {
 
 /// Leases one value, retrying after each retryable 503.
 async fn lease_with_retry(http: reqwest::Client, leases: String) -> u64 {
+    let deadline = Instant::now() + cluster::WAIT_TIMEOUT;
     loop {
         let answer = http.post(&leases).send().await.unwrap();
         let status = answer.status().as_u16();
@@ -236,5 +238,6 @@ async fn lease_with_retry(http: reqwest::Client, leases: String) -> u64 {
             503 => assert!(again && body["retryable"] == json!(true), "{body}"),
             _ => panic!("{status}: {body}"),
         }
+        assert!(Instant::now() < deadline, "{body}");
     }
 }

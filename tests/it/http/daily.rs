@@ -11,7 +11,9 @@ use crate::support::cluster::{
     HttpResponse, client, follower_url, send, three_nodes, wait_for_convergence,
 };
 use crate::support::manual::read_page;
-use crate::support::node::{Node, form_at_level_1, serve_args, wait_until_ready, with_args};
+use crate::support::node::{
+    Node, form_at_level_1, serve_args, wait_until, wait_until_ready, with_args,
+};
 
 const RULES: &str = "order:* max_value=99999 expire=ignore,order:eu:* start=500,fast:* cache=100";
 const PURGE: &str = r#"{"prefix":"order:","before":"order:20260101"}"#;
@@ -268,10 +270,10 @@ async fn large_purge_closes_windows_keeps_replays_and_converges() {
             .await
             .unwrap()
     };
-    let mut purged = purge().await;
+    let purged = purge().await;
     assert_eq!(purged.sequences, 2_501);
-    while !purged.complete {
-        purged = purge().await;
+    if !purged.complete {
+        wait_until("the purge is complete", async || purge().await.complete).await;
     }
 
     for url in cluster.urls() {

@@ -3,7 +3,7 @@
 
 use reqwest::Response;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::support::cluster::{WAIT_TIMEOUT, three_nodes, wait_for_leader_change};
 use crate::support::node::{Node, serve_args, wait_until_ready};
@@ -29,6 +29,8 @@ impl Events {
 
     /// Returns the next event with its id, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<(String, Value)> {
+        // A limit on each read would never expire, because the node sends keep-alives.
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             if let Some((event, rest)) = self.text.split_once("\n\n") {
                 let field = |name| event.lines().find_map(|line| line.strip_prefix(name));
@@ -41,7 +43,7 @@ impl Events {
                 // A keep-alive, not an event.
                 continue;
             }
-            let more = timeout(WAIT_TIMEOUT, self.stream.chunk()).await;
+            let more = timeout_at(deadline, self.stream.chunk()).await;
             let more = more.expect("timed out waiting for an event").unwrap()?;
             self.text.push_str(std::str::from_utf8(&more).unwrap());
         }
@@ -49,11 +51,22 @@ impl Events {
 
     /// Skips to the next event of this kind and returns it with its id.
     async fn until(&mut self, kind: &str) -> (String, Value) {
+        self.until_matching(kind, |_| true).await
+    }
+
+    /// Skips to the next event of this kind that matches, and returns it with its id.
+    async fn until_matching(
+        &mut self,
+        kind: &str,
+        matches: impl Fn(&Value) -> bool,
+    ) -> (String, Value) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let (id, event) = self.next().await.expect(kind);
-            if event["event"] == kind {
+            if event["event"] == kind && matches(&event) {
                 return (id, event);
             }
+            assert!(Instant::now() < deadline, "timed out waiting for {kind}");
         }
     }
 }
@@ -94,10 +107,14 @@ async fn stream_reports_member_unreachable_then_reachable() {
     let mut events = Events::open(&cluster.url(leader).unwrap(), None).await;
 
     cluster.kill(&[gone]).await.unwrap();
-    while events.until("member_unreachable").await.1["node"] != gone {}
+    events
+        .until_matching("member_unreachable", |event| event["node"] == gone)
+        .await;
 
     cluster.start(&[gone]).unwrap();
-    while events.until("member_reachable").await.1["node"] != gone {}
+    events
+        .until_matching("member_reachable", |event| event["node"] == gone)
+        .await;
 }
 
 #[tokio::test]
@@ -106,7 +123,9 @@ async fn stream_reports_new_leader_and_removed_member() {
     let mut cluster = three_nodes(directory.path()).await;
     let gone = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let mut events = Events::open(&cluster.url(gone % 3 + 1).unwrap(), None).await;
-    while events.until("leader").await.1["leader"] != gone {}
+    events
+        .until_matching("leader", |event| event["leader"] == gone)
+        .await;
 
     cluster.kill(&[gone]).await.unwrap();
     wait_for_leader_change(&mut cluster, gone).await;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::process::Output;
+use std::time::Instant;
 
 use highwater::chaos::{FlowFault, LocalCluster, Proxy};
 use highwater::client::{Client, ClientError};
@@ -513,7 +514,9 @@ async fn concurrent_leases_start_above_imported_mark() {
         let client = Client::builder().nodes([url]).deadline(WAIT_TIMEOUT);
         let client = client.build().unwrap();
         workers.spawn(async move {
+            let deadline = Instant::now() + WAIT_TIMEOUT;
             loop {
+                assert!(Instant::now() < deadline, "{name} was not imported");
                 match client.lease(&name, RangeCount::ONE).await {
                     Ok(grant) => return grant.first(),
                     Err(ClientError::Refused { problem }) => {

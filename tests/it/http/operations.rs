@@ -66,6 +66,7 @@ async fn list_is_sorted_and_paginated() {
         let page = send("GET", &format!("{list}?limit=40&after={after}"), "", &[]).await;
         let next = page.json()["next"].clone();
         pages.push(names(&page));
+        assert!(pages.len() < 100, "the pages do not end");
         match next {
             Value::String(next) => after = next,
             _ => break,

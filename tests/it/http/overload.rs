@@ -117,7 +117,9 @@ async fn queue_overflow_is_rejected_unapplied_in_bounded_memory() {
 
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
-    while waiting.join_next().await.is_some() {}
+    let responded = async { while waiting.join_next().await.is_some() {} };
+    let responded = timeout(WAIT_TIMEOUT, responded).await;
+    responded.expect("each queued request must get a response");
     let mut granted = Vec::new();
     let mut unknown = 0;
     while let Ok(answer) = answers.try_recv() {

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use crate::support::cluster::{
     self, WAIT_TIMEOUT, program, send, start_cluster, three_nodes, three_nodes_with_fast_elections,
 };
+use crate::support::wait::wait_for;
 
 // Range bounds are inclusive, and no value is skipped or granted twice.
 #[tokio::test]
@@ -196,15 +197,16 @@ async fn five_nodes_serve_with_two_of_them_lost() {
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
 
     cluster.kill(&[leader, leader % 5 + 1]).await.unwrap();
-    let after = loop {
+    let after = wait_for(async || {
         // A lease that the killed leader may have received has an unknown outcome, and the client
         // does not retry it.
         match client.lease(&sequence, RangeCount::constant(3)).await {
-            Ok(grant) => break grant,
-            Err(error) if error.outcome() == ProblemOutcome::Unknown => {}
+            Ok(grant) => Ok(grant),
+            Err(error) if error.outcome() == ProblemOutcome::Unknown => Err(error.to_string()),
             Err(error) => panic!("{error}"),
         }
-    };
+    })
+    .await;
 
     assert!(before.last() < after.first());
 }

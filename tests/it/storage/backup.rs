@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::support::backup::take_backup;
 use crate::support::cli::highwater;
 use crate::support::cluster::{self, send, three_nodes};
+use crate::support::command::output_of;
 use crate::support::node::{
     Node, assert_fails_with, highwater_command, lease_photos, os_args, populated_data_dir,
     runtime_failure, serve_args, wait_until, wait_until_ready,
@@ -148,7 +149,7 @@ fn shell(directory: &Path, url: &str, script: &str) -> Output {
     let script = format!("hw() {{ '{PROGRAM}' \"$@\"; }}; {script}");
     bash.args(["-o", "pipefail", "-c", &script]);
     bash.env("HIGHWATER_URL", url);
-    bash.current_dir(directory).output().unwrap()
+    output_of(bash.current_dir(directory))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::support::cluster::{
     FAST_ELECTIONS, WAIT_TIMEOUT, send, three_nodes, wait_until_replicated,
 };
+use crate::support::command::output_of;
 use crate::support::node::{
     ExpectedFailure, Node, assert_fails_with, assert_unchanged, cluster_file, highwater_command,
     lease_photos, member_args, populated_data_dir, read_tree, runtime_failure, serve_args,
@@ -18,12 +19,12 @@ use crate::support::node::{
 };
 
 fn inspect(arguments: &[&str], data_dir: &Path) -> Output {
-    isolated_command(env!("CARGO_BIN_EXE_highwater"))
-        .arg("inspect")
-        .arg(data_dir)
-        .args(arguments)
-        .output()
-        .unwrap()
+    output_of(
+        isolated_command(env!("CARGO_BIN_EXE_highwater"))
+            .arg("inspect")
+            .arg(data_dir)
+            .args(arguments),
+    )
 }
 
 /// Returns the report of `inspect --json`. Asserts that the exit code matches the verdict and that

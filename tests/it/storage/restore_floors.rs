@@ -11,6 +11,7 @@ use tempfile::TempDir;
 use crate::support::backup::back_up_directory;
 use crate::support::backup::take_backup;
 use crate::support::cli::highwater;
+use crate::support::command::output_of;
 use crate::support::node::{Node, populated_data_dir, serve_args, wait_until_ready, with_args};
 
 fn run(url: &str, command: &str) -> String {
@@ -48,12 +49,12 @@ async fn lost_cluster() -> TempDir {
 pub(super) fn shell(directory: &Path, script: &str, exit: i32) -> (String, String) {
     let prelude = r#"rm -rf restored
         restore() { "$hw" restore --data-dir restored --old-cluster-is-stopped --yes "$@"; }"#;
-    let output = isolated_command("bash")
-        .args(["-c", &format!("{prelude}\n{script}")])
-        .env("hw", env!("CARGO_BIN_EXE_highwater"))
-        .current_dir(directory)
-        .output()
-        .unwrap();
+    let output = output_of(
+        isolated_command("bash")
+            .args(["-c", &format!("{prelude}\n{script}")])
+            .env("hw", env!("CARGO_BIN_EXE_highwater"))
+            .current_dir(directory),
+    );
     let out = String::from_utf8(output.stdout).unwrap();
     let err = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(exit), "{script}: {out}{err}");

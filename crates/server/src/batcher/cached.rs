@@ -425,12 +425,16 @@ mod tests {
         let members = BTreeMap::from([(consensus.node(), Member::default())]);
         consensus.raft().initialize(members).await.unwrap();
         let mut changes = consensus.changes();
-        let current = loop {
-            match consensus.leadership() {
-                Some(current) => break current,
-                None => consensus.wait_for_change(&mut changes).await,
+        let elected = async {
+            loop {
+                match consensus.leadership() {
+                    Some(current) => break current,
+                    None => consensus.wait_for_change(&mut changes).await,
+                }
             }
         };
+        let elected = tokio::time::timeout(Duration::from_secs(20), elected);
+        let current = elected.await.expect("the node elects itself");
         let range = Range::from_bounds(4, 6, 1.try_into().unwrap()).unwrap();
         let id_form = IdForm::Number;
         let given = CachedReply::Granted(Grant { range, id_form }, EntryId { term: 1, index: 2 });

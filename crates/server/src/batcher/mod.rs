@@ -543,9 +543,7 @@ mod tests {
             assert!(futures::poll!(&mut request).is_pending());
             waiting.push(request);
             // Let the batcher turn the request into a batch of its own, which no leader accepts.
-            while handle.queue.capacity() < QUEUE_MAX {
-                yield_now().await;
-            }
+            wait_until_taken(&handle).await;
             for _ in 0..3 {
                 yield_now().await;
             }

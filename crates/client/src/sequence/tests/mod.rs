@@ -421,7 +421,11 @@ async fn outage_does_not_shrink_ranges() {
     let photos = client.sequence("photos").unwrap();
     take_ids(&photos, 3_000).await;
     cluster.set_fault(FakeFault::Unreachable);
-    while photos.next_id().await.is_ok() {}
+    // The ids run out after the buffer and a range that was already granted.
+    let until = Instant::now() + TEST_TIMEOUT;
+    while photos.next_id().await.is_ok() {
+        assert!(Instant::now() < until, "refills continue in the outage");
+    }
     for _ in 0..10 {
         photos.next_id().await.unwrap_err();
     }

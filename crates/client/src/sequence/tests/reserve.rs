@@ -20,13 +20,28 @@ async fn with_reserve(client: &Client) -> (Sequence, u64) {
     (photos, last)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn reserve_serves_concurrent_callers_without_waiting_while_refills_hang() {
-    let small = CreateBody {
+/// Returns settings with which the reserve spans many ranges.
+fn small_ranges() -> CreateBody {
+    CreateBody {
         max_lease: Some(500.into()),
         ..CreateBody::default()
-    };
-    let (cluster, client) = cluster(small, TEST_TIMEOUT).await;
+    }
+}
+
+/// Takes ids until the condition holds. It takes at most the ids that are buffered now, because the
+/// refill thread can add ids faster than this loop takes them.
+fn take_until(photos: &Sequence, holds: impl Fn() -> bool) {
+    for _ in 0..photos.remaining() {
+        if holds() {
+            return;
+        }
+        let _taken = photos.try_next_id();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn reserve_serves_concurrent_callers_without_waiting_while_refills_hang() {
+    let (cluster, client) = cluster(small_ranges(), TEST_TIMEOUT).await;
     let (photos, last) = with_reserve(&client).await;
     cluster.set_fault(FakeFault::NotAnswered);
     let each = photos.remaining() / 4;
@@ -50,7 +65,7 @@ async fn reserve_returns_after_an_outage_without_a_call() {
     let stock = photos.own_handle().unwrap().supply.stock();
     let target = stock.with_reserve(|reserve, _| reserve.target());
     cluster.set_fault(FakeFault::Unreachable);
-    while photos.try_next_id().is_some() {}
+    take_until(&photos, || photos.remaining() == 0);
     photos.next_id().await.unwrap_err();
 
     cluster.set_fault(FakeFault::None);
@@ -60,7 +75,7 @@ async fn reserve_returns_after_an_outage_without_a_call() {
 
 #[tokio::test]
 async fn caller_gets_a_range_while_the_reserve_waits_for_a_slot() {
-    let (_cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
+    let (_cluster, client) = cluster(small_ranges(), TEST_TIMEOUT).await;
     let (photos, _) = with_reserve(&client).await;
     let stock = photos.own_handle().unwrap().supply.stock();
     let target = stock.with_reserve(|reserve, _| reserve.target());
@@ -69,8 +84,9 @@ async fn caller_gets_a_range_while_the_reserve_waits_for_a_slot() {
         held.push(client.shared().slots.acquire().await);
     }
 
-    while photos.try_next_id().is_some() {}
-    photos.next_id().await.unwrap();
+    // The last of these ids needs a new range, which is far smaller than the reserve.
+    let buffered = u32::try_from(photos.remaining()).unwrap();
+    take_ids(&photos, buffered + 1).await;
     assert!(photos.remaining() < target);
 
     drop(held);
@@ -85,9 +101,7 @@ async fn refill_for_the_reserve_holds_the_claim_that_protects_its_backoff() {
     let leases = cluster.leases();
     cluster.set_fault(FakeFault::AnswersLost);
 
-    while supply.need().is_none() {
-        photos.try_next_id().unwrap();
-    }
+    take_until(&photos, || supply.need().is_some());
     wait_until("the refill is in flight", || cluster.leases() > leases).await;
 
     assert!(!supply.claim_refill_for_test());
@@ -126,9 +140,7 @@ async fn repeated_id_drops_the_reserve() {
         .admit(seen.await.unwrap(), None)
         .unwrap();
     let supply = &photos.own_handle().unwrap().supply;
-    while supply.need().is_none() && !supply.is_halted() {
-        let _taken = photos.try_next_id();
-    }
+    take_until(&photos, || supply.need().is_some() || supply.is_halted());
     wait_until("the refill is fenced", || supply.is_halted()).await;
 
     let error = photos.next_id().await.unwrap_err();

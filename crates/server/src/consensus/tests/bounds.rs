@@ -112,11 +112,11 @@ async fn slow_peer_applies_backpressure_to_senders() {
     let mut waiting = Vec::new();
     while let Ok(sent) = timeout(Duration::from_millis(200), open.send(&call)).await {
         waiting.push(sent.unwrap());
+        // Besides the queued frames, the two sockets and the writer buffer some.
+        assert!(waiting.len() < channel::QUEUE_MAX + 16);
     }
 
-    // Besides the queued frames, the two sockets and the writer buffer some.
     assert!(waiting.len() >= channel::QUEUE_MAX);
-    assert!(waiting.len() < channel::QUEUE_MAX + 16, "{}", waiting.len());
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! Tests that the feature level check succeeds only if every node reports support for the level.
 
-use super::stored::{Cluster, StoredNode, cluster, stored_leader};
+use super::stored::{Cluster, StoredNode, cluster, propose, stored_leader};
 use super::*;
 use crate::consensus::peer::messages::LevelRefusal;
 use crate::consensus::{LevelError, Retention};
@@ -100,8 +100,7 @@ async fn level_check_is_retried_at_the_next_leader() {
     let mut nodes = cluster.start(Retention::default()).await;
     let (silent, at) = free_socket().await;
     let node = node_info(at);
-    let admit = vec![Command::Admit { node }];
-    while !stored_leader(&nodes).await.propose(admit.clone()).await {}
+    propose(&nodes, &[Command::Admit { node }]).await;
     let leader = nodes.iter().position(StoredNode::is_leader).unwrap();
     let leader = nodes.remove(leader);
     let mut check = Box::pin(check_level_2(&nodes[0]));

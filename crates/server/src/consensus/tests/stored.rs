@@ -239,7 +239,7 @@ impl NodeSlot {
         log.append(tail, IOFlushed::signal(done)).await.unwrap();
         flushed.await.unwrap().unwrap();
         drop((log, machine, tables));
-        closed.wait().await;
+        with_timeout(closed.wait()).await;
     }
 }
 
@@ -287,8 +287,8 @@ pub(super) async fn stored_leader(nodes: &[StoredNode]) -> &StoredNode {
 }
 
 /// Proposes a batch of these commands at the leader, retrying until it is applied.
-async fn propose(nodes: &[StoredNode], commands: &[Command]) {
-    while !stored_leader(nodes).await.propose(commands.to_vec()).await {}
+pub(super) async fn propose(nodes: &[StoredNode], commands: &[Command]) {
+    wait_until_async(async || stored_leader(nodes).await.propose(commands.to_vec()).await).await;
 }
 
 /// Creates a sequence, and returns a command that grants one value of it.
@@ -429,7 +429,7 @@ impl BlockingReader {
                 released.recv().unwrap();
             });
         });
-        is_held.recv().unwrap();
+        is_held.recv_timeout(TEST_TIMEOUT).unwrap();
         Self { release, reading }
     }
 
@@ -525,10 +525,11 @@ async fn proposer_queue_and_entry_size_are_bounded() {
             break;
         }
         answers.push(answer);
+        assert!(answers.len() < 270, "the queue has no limit");
         tokio::task::yield_now().await;
     }
     let taken = answers.len();
-    assert!((256..270).contains(&taken), "{taken}");
+    assert!(taken >= 256, "{taken}");
     cluster.slots[0].disk.resume();
 
     for answer in answers {

@@ -111,7 +111,7 @@ pub(super) async fn close(store: Store) {
         ..
     } = store;
     drop((log, machine));
-    closed.wait().await;
+    with_timeout(closed.wait()).await;
 }
 
 pub(super) fn log_id(term: u64, index: u64) -> LogId {
@@ -245,6 +245,12 @@ pub(super) async fn receive(store: &Store, sent: &SnapshotFile) -> SnapshotFile 
         .finish(sent.length(), sent.checksum())
         .await
         .unwrap()
+}
+
+/// Awaits an event of the store's threads, and panics after 1 minute.
+pub(super) async fn with_timeout<T>(event: impl Future<Output = T>) -> T {
+    let output = tokio::time::timeout(std::time::Duration::from_secs(60), event);
+    output.await.expect("test timed out")
 }
 
 /// Waits up to 10 seconds for a condition to hold.

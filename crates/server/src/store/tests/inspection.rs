@@ -1,11 +1,12 @@
 //! Tests that `inspect` agrees with a real startup and does not modify the directory.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{CWD, FileType, Mode, mknodat};
+use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat};
 
 use super::damage::{
     first_snapshot_path, flip, sample_bits, template, with_next_version, with_tree,
@@ -360,8 +361,8 @@ async fn rejects_non_data_directory_and_directory_in_use() {
     assert!(inspect(used.path()).is_ok());
 }
 
-#[test]
-fn fails_if_node_starts_during_inspection() {
+#[tokio::test]
+async fn fails_if_node_starts_during_inspection() {
     let (guard, dir) = new_directory();
     drop(dir);
     let file = guard.path().join("identity");
@@ -375,7 +376,13 @@ fn fails_if_node_starts_during_inspection() {
     let path = guard.path().to_path_buf();
     let inspecting = std::thread::spawn(move || inspect(&path));
 
-    let mut pipe = fs::File::options().write(true).open(&file).unwrap();
+    // Without a reader, this call fails instead of blocking.
+    let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let open = || rustix::fs::open(&file, flags, Mode::empty());
+    let pipe = OnceCell::new();
+    let is_open = || open().is_ok_and(|opened| pipe.set(opened).is_ok());
+    wait_until("the inspection opens the file", is_open).await;
+    let mut pipe = fs::File::from(pipe.into_inner().unwrap());
     let started = fs::File::open(guard.path()).unwrap();
     started.try_lock().unwrap();
     fs::rename(&original, &file).unwrap();

@@ -31,7 +31,7 @@ fn open_at_level(dir: &DataDir, level_max: u32) -> Result<Store, StoreError> {
 /// Waits for the store to report an unsupported feature level.
 async fn level_failure(store: &mut Store) -> UnsupportedLevel {
     let failed = std::mem::replace(&mut store.failed, new_store().1.failed);
-    match failed.wait().await {
+    match with_timeout(failed.wait()).await {
         StoreFailure::Level(later) => later,
         StoreFailure::Disk(error) => panic!("{error}"),
     }

@@ -358,7 +358,7 @@ async fn failed_fsync_fails_all_later_writes_without_retry() {
         "no disk operation follows the failure"
     );
     let failed = std::mem::replace(&mut store.failed, new_store().1.failed);
-    let StoreFailure::Disk(error) = failed.wait().await else {
+    let StoreFailure::Disk(error) = with_timeout(failed.wait()).await else {
         panic!("the disk fails");
     };
     assert_eq!(error.raw_os_error(), Some(5));

@@ -43,9 +43,19 @@ impl Syncer {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::channel;
+    use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+    use std::time::Duration;
 
     use super::*;
+
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// Checks that one more fsync starts, and that the thread then exits.
+    fn assert_last_fsync_starts(started: &Receiver<()>) {
+        started.recv_timeout(TEST_TIMEOUT).unwrap();
+        let next = started.recv_timeout(TEST_TIMEOUT);
+        assert_eq!(next, Err(RecvTimeoutError::Disconnected));
+    }
 
     #[test]
     fn requests_during_an_fsync_share_one_more_even_after_a_drop() {
@@ -58,12 +68,12 @@ mod tests {
         };
         let syncer = Syncer::start(sync).unwrap();
         syncer.request();
-        started.recv().unwrap();
+        started.recv_timeout(TEST_TIMEOUT).unwrap();
 
         assert!((0..3).all(|_| syncer.request()));
         drop((syncer, finish));
 
-        assert_eq!(started.iter().count(), 1);
+        assert_last_fsync_starts(&started);
     }
 
     #[test]
@@ -77,7 +87,7 @@ mod tests {
 
         syncer.request();
 
-        assert_eq!(started.iter().count(), 1);
+        assert_last_fsync_starts(&started);
         assert!(!syncer.request());
     }
 }

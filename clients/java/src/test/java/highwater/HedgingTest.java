@@ -70,6 +70,7 @@ class HedgingTest extends Support {
     @Test
     void nextCallStartsAtTheWinner() {
         var thirdNodeWasTried = new Semaphore(0);
+        afterTest(() -> thirdNodeWasTried.release(1_000));
         HighwaterClient client = client(TWO_NODES + ",http://c.invalid", (attempt, method, target, headers, body) -> {
             if (attempt.node.host().equals("c.invalid")) {
                 thirdNodeWasTried.release(1_000);

@@ -135,7 +135,8 @@ class ReserveTest extends Support {
             }
             return null;
         };
-        while (!gate.hasQueuedThreads()) {
+        for (int calls = 0; !gate.hasQueuedThreads(); calls++) {
+            assertTrue(calls < HOUR * RATE, "the handle sends no such request");
             call();
             waitUntil(() -> gate.hasQueuedThreads() || refills.stream().allMatch(Future::isDone));
         }

@@ -129,9 +129,13 @@ mod tests {
             }
             written
         });
-        while sent.len() < CHUNKS_MAX {
-            tokio::task::yield_now().await;
-        }
+        let filled = async {
+            while sent.len() < CHUNKS_MAX {
+                tokio::task::yield_now().await;
+            }
+        };
+        let filled = tokio::time::timeout(std::time::Duration::from_secs(20), filled);
+        filled.await.expect("the writer fills the channel");
 
         // The channel is full, so the writer blocks until the reader closes it.
         sent.close();
