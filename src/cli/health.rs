@@ -2,7 +2,8 @@
 
 use highwater_common::health::{Failure, Voters};
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, MemberBody, MemberDisk, MemberRole, RestoreBody,
+    ClusterBody, ClusterStatusBody, HostWarningBody, MemberBody, MemberDisk, MemberRole,
+    RestoreBody,
 };
 use serde::Serialize;
 
@@ -35,6 +36,11 @@ pub(super) fn connection_problems(status: &ClusterStatusBody) -> Vec<String> {
         format!("{noun} {ids} cannot connect to node {node}")
     });
     problems.collect()
+}
+
+/// Describes a problem of a member's host.
+pub(super) fn host_problem(warning: &HostWarningBody) -> String {
+    format!("node {}: {}", warning.node, warning.message)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -103,6 +109,11 @@ impl Health {
     /// Adds the peer connections that fail between running members.
     pub(super) fn with_connections(self, status: &ClusterStatusBody) -> Self {
         self.degraded_by(connection_problems(status))
+    }
+
+    /// Adds the problems of the members' hosts.
+    pub(super) fn with_host_warnings(self, status: &ClusterStatusBody) -> Self {
+        self.degraded_by(status.host_warnings.iter().map(host_problem).collect())
     }
 
     fn degraded_by(mut self, problems: Vec<String>) -> Self {

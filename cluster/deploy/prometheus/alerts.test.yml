@@ -44,6 +44,20 @@ tests:
       - {eval_time: 2h, alertname: HighwaterVersionSkew}
       - {eval_time: 2h, alertname: HighwaterCertificateEnds}
 
+  - name: only a lasting host problem alerts
+    interval: 1m
+    input_series:
+      - {series: 'highwater_host_warning{job="ids", instance="a", source="credentials"}', values: '1x3 0x3 1x10'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: HighwaterHostProblem}
+      - eval_time: 15m
+        alertname: HighwaterHostProblem
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ids, instance: a, source: credentials}
+            exp_annotations:
+              summary: "a reports a problem of its host: credentials"
+              runbook_url: docs/operate/alerts.md#highwaterhostproblem
+
   - name: no leader and one node down
     interval: 30s
     input_series:

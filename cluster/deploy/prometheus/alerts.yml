@@ -109,6 +109,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space left"
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterdisknearlyfull'
+      - alert: HighwaterHostProblem
+        expr: highwater_host_warning == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a problem of its host: {{ $labels.source }}"
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterhostproblem'
       # A sequence that follows the clock has an exact end date, and can be 80% used years before it.
       - record: job_sequence:highwater_sequence_used_ratio:max
         expr: max by (job, sequence) (highwater_sequence_used_ratio unless highwater_sequence_ahead_seconds < 2)

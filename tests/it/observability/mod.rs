@@ -1,5 +1,6 @@
 //! Metrics, alerts, traces and the status page.
 
 mod alerts;
+mod host_warnings;
 mod metrics;
 mod traces;

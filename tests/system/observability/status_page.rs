@@ -181,16 +181,19 @@ async fn page_names_a_node_that_its_peers_cannot_reach() {
     let mut page = Page::open(&url).await;
     page.wait_for("#health", |text| text == "Healthy").await;
 
-    // The page's next request gets the real status with a failed connection added.
+    // The page's next request gets the real status with a failed connection and a warning added.
     let script = "{ const real = window.fetch; window.fetch = async (...request) => { \
         const response = await real(...request); \
         if (!response.url.endsWith('/v1/cluster')) return response; \
         const peer_connection_failures = [{ node: 1, unreachable_from: [2, 3] }]; \
-        return Response.json({ ...await response.json(), peer_connection_failures }); }; }";
+        const host_warnings = [{ node: 2, source: 'threads', message: 'no threads' }]; \
+        return Response.json({ ...await response.json(), peer_connection_failures, host_warnings }); }; }";
     page.run(script).await;
 
     let named = |text: &str| text == "Nodes 2, 3 cannot connect to node 1.";
     page.wait_for("#loss .detail", named).await;
+    let warned = |text: &str| text == "Node 2: no threads.";
+    page.wait_for("#host-warnings", warned).await;
     page.wait_for("#health", |text| text == "Degraded").await;
 }
 

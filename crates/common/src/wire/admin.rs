@@ -29,6 +29,21 @@ pub struct ClusterStatusBody {
     /// The running members to which other members have been unable to connect for a few seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peer_connection_failures: Vec<PeerConnectionFailureBody>,
+    /// The problems of the members' hosts, for each member that the responding node reaches.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_warnings: Vec<HostWarningBody>,
+}
+
+/// A problem of a member's host, such as a log volume that hangs. The member keeps running.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+pub struct HostWarningBody {
+    /// The member's id.
+    pub node: u64,
+    /// The affected part of the host, such as `credentials`. A later release may add sources.
+    pub source: String,
+    /// The problem and its fix, on one line.
+    pub message: String,
 }
 
 /// A running member that some of its peers cannot reach, for example because of a firewall.

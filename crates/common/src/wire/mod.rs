@@ -22,8 +22,9 @@ mod token;
 mod urgency;
 
 pub use admin::{
-    ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, PeerConnectionFailureBody,
-    PeerTlsFailureBody, RestoreBody, SequenceLimitBody, SetSequenceLimitBody,
+    ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, HostWarningBody,
+    PeerConnectionFailureBody, PeerTlsFailureBody, RestoreBody, SequenceLimitBody,
+    SetSequenceLimitBody,
 };
 pub use agent::{DiscardedBody, NextBody, ReadyBody, RemainingBody};
 pub use cluster::{

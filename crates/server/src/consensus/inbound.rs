@@ -39,6 +39,7 @@ use super::read::Reads;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::store::{FormationRecord, SnapshotInbox};
+use crate::telemetry::warnings::Warning;
 use crate::types::{
     Incarnation, Leadership, LogId, Member, NodeId, SentinelAddresses, TypeConfig, Vote,
 };
@@ -293,6 +294,10 @@ impl PeerService for Inbound {
 
     fn connectivity(&self) -> Connectivity {
         self.handle.connectivity()
+    }
+
+    fn warnings(&self) -> Vec<Warning> {
+        self.handle.metrics().warnings.current()
     }
 
     fn leader_priority(&self) -> u32 {

@@ -16,12 +16,16 @@ use super::SecurityError;
 use super::reloadable::{Reload, ReloadOutcome, Reloadable, Source};
 use crate::host;
 use crate::telemetry::metrics::Metrics;
+use crate::telemetry::{stall, warnings};
 
 /// The pause between polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Warnings start this many days before a certificate expires, and repeat daily.
 const WARNING_DAYS: i64 = 30;
 const DAY: i64 = 24 * 60 * 60;
+/// The warning while a poll hangs.
+const STALLED: &str = "a certificate, key or secret file does not respond, so the node keeps the \
+     loaded ones; check the volume of those files";
 
 /// The task that keeps TLS configurations up to date with their files.
 pub(crate) struct Reloader {
@@ -71,12 +75,16 @@ impl Reloader {
     /// Polls the files until the future is dropped. A notification on `reloads` starts a poll
     /// immediately.
     pub(crate) async fn run(mut self, mut reloads: watch::Receiver<()>) {
+        let warnings = self.metrics.warnings.clone();
+        let warn = || warnings.set(warnings::Source::Credentials, STALLED);
         while !self.watched.is_empty() {
             let polled = host::blocking(move || {
                 self.poll(now());
                 self
             });
-            match polled.await {
+            let polled = stall::supervise(polled, warn).await;
+            warnings.clear(warnings::Source::Credentials);
+            match polled {
                 Ok(polled) => self = polled,
                 // The poll panicked, so the process is exiting.
                 Err(_) => return,

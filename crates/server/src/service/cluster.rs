@@ -16,6 +16,7 @@ use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, RestoreWa
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps, Table};
 use crate::telemetry::metrics::Load;
+use crate::telemetry::warnings::Warning;
 use crate::types::{ClusterId, NodeId, OtherSentinel};
 
 /// How long to wait for the members' status. It is shorter than the clients' hedging delay, so that
@@ -37,6 +38,8 @@ pub(crate) struct ClusterStatus {
     pub(crate) tls_failures: BTreeMap<NodeId, String>,
     /// The running members to which other members cannot connect, with those other members.
     pub(crate) connection_failures: BTreeMap<NodeId, BTreeSet<NodeId>>,
+    /// The problems of the members' hosts.
+    pub(crate) host_warnings: BTreeMap<NodeId, Vec<Warning>>,
     pub(crate) restore_wait: Option<RestoreWait>,
 }
 
@@ -159,6 +162,7 @@ impl ServiceHandle {
             view,
             tls_failures,
             connection_failures: monitor.connection_failures(),
+            host_warnings: monitor.host_warnings(),
             restore_wait: service.consensus.membership.restore_gate.check().err(),
         })
     }

@@ -226,6 +226,7 @@ mod tests {
             restore: None,
             restore_wait: None,
             peer_tls_failures: Vec::new(),
+            host_warnings: Vec::new(),
             peer_connection_failures: vec![PeerConnectionFailureBody {
                 node: 3,
                 unreachable_from: vec![2],

@@ -17,7 +17,7 @@ use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::exhaustion::Outlook;
 use highwater_common::health::{Failure, Voters};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ClusterBody, ProblemCode, SequenceStatusBody};
+use highwater_common::wire::{ClusterBody, HostWarningBody, ProblemCode, SequenceStatusBody};
 use highwater_harness::interrupted;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde::Serialize;
@@ -83,6 +83,8 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 #[derive(Debug, Clone, Serialize)]
 struct Sample {
     cluster: ClusterBody,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    host_warnings: Vec<HostWarningBody>,
     /// Closest to exhaustion first.
     sequences: Vec<SequenceStatusBody>,
 }
@@ -113,9 +115,9 @@ impl Poller {
             limit: Some(PAGE),
             ..ListQuery::default()
         };
-        let (cluster, mut listed) =
-            tokio::try_join!(self.client.cluster(), reads.list_statuses(&page))?;
-        if is_responder_left_behind(&cluster) {
+        let (status, mut listed) =
+            tokio::try_join!(self.client.cluster_status(), reads.list_statuses(&page))?;
+        if is_responder_left_behind(&status.cluster) {
             // That node rejects this read, which moves the client to another one.
             let reads = self.client.reads(Consistency::Linearizable);
             let current = timeout(CURRENT_LIST_TIMEOUT, reads.list_statuses(&page)).await;
@@ -129,7 +131,8 @@ impl Poller {
         }
         known.extend(listed.sequences);
         Ok(Sample {
-            cluster,
+            cluster: status.cluster,
+            host_warnings: status.host_warnings,
             sequences: sort_by_exhaustion(known.into_iter()),
         })
     }

@@ -53,6 +53,7 @@ fn sample() -> Sample {
             tolerates_loss_of: Some(1),
             feature_level: 1,
         },
+        host_warnings: Vec::new(),
         sequences: vec![
             SequenceBody {
                 exhausted_in_seconds: Some(500_000),
@@ -94,6 +95,25 @@ fn shows_that_the_cluster_is_not_the_pinned_one() {
 
     let lines = format!("This is not the pinned cluster, {pinned}.\n Leader: node 2");
     assert!(shown.contains(&lines), "{shown}");
+}
+
+#[test]
+fn shows_host_warnings() {
+    let mut sample = sample();
+    sample.host_warnings.push(HostWarningBody {
+        node: 3,
+        source: "credentials".to_owned(),
+        message: "a file does not respond".to_owned(),
+    });
+    let dashboard = Dashboard {
+        sample: Some(sample),
+        ..Dashboard::default()
+    };
+
+    let shown = shown(&dashboard);
+
+    let line = "\n Warning: node 3: a file does not respond\n";
+    assert!(shown.contains(line), "{shown}");
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Observes the cluster: member status, Raft progress, a stalled quorum, failed peer connections,
-//! replica divergence, and peer and leader events.
+//! host warnings, replica divergence, and peer and leader events.
 //!
 //! [`Monitor`] owns the load samples, and holds the other sources of this node's status: the disk,
 //! the log size and the highest supported feature level.
@@ -9,6 +9,7 @@
 
 mod cluster_status;
 pub(super) mod divergence;
+mod host_warnings;
 mod leader_events;
 mod peer_connections;
 mod peer_events;
@@ -18,7 +19,7 @@ mod quorum_stall;
 mod sentinels;
 mod tls_check;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use self::peer_connections::FailedConnections;
@@ -30,6 +31,7 @@ use super::read::limiter::ReadLimiter;
 use crate::store::{Disk, LogSize};
 use crate::table::FeatureLevel;
 use crate::telemetry::metrics::{LoadHistory, LoadSampler};
+use crate::telemetry::warnings::Warning;
 use crate::types::NodeId;
 
 /// The component that reports the status of this node and of the cluster.
@@ -46,6 +48,8 @@ pub(crate) struct Monitor {
     stalled: Mutex<BTreeSet<NodeId>>,
     quorum_stall: QuorumStall,
     failed_connections: Mutex<FailedConnections>,
+    /// The warnings that the other members reported in the latest poll.
+    peer_warnings: Mutex<BTreeMap<NodeId, Vec<Warning>>>,
     pub(crate) history: LoadHistory,
     sentinels: Sentinels,
     tls_check: tokio::sync::Mutex<TlsCheck>,
@@ -70,6 +74,7 @@ impl Monitor {
             stalled: Mutex::default(),
             quorum_stall: QuorumStall::default(),
             failed_connections: Mutex::default(),
+            peer_warnings: Mutex::default(),
             history: LoadHistory::default(),
             sentinels: Sentinels::default(),
             tls_check: tokio::sync::Mutex::default(),

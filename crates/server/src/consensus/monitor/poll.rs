@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::{join_all, join3};
 use highwater_common::health::Failure;
 use tokio::time::{Instant, sleep};
 use tracing::{Level, debug};
@@ -38,9 +38,10 @@ impl Monitor {
                 return diverged;
             }
             let deadline = Instant::now() + INTERVAL;
-            join(
+            join3(
                 self.check_quorum_stall(&view, deadline),
                 self.check_connections(&view, deadline),
+                self.collect_warnings(&view, deadline),
             )
             .await;
         }

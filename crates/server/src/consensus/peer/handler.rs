@@ -21,6 +21,7 @@ use super::messages::{
 };
 use crate::store::{SnapshotFile, SnapshotInbox};
 use crate::telemetry::trace::Span;
+use crate::telemetry::warnings::Warning;
 use crate::types::{
     Incarnation, Leadership, Member, Membership, NodeId, SentinelAddresses, TypeConfig, Vote,
 };
@@ -153,6 +154,11 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     /// Returns the state of this node's peer connections.
     fn connectivity(&self) -> Connectivity {
         Connectivity::default()
+    }
+
+    /// Returns the problems of this node's host.
+    fn warnings(&self) -> Vec<Warning> {
+        Vec::new()
     }
 
     /// Returns this node's leader priority.

@@ -135,6 +135,7 @@ async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Repl
         },
         Call::LeaderPriority => Reply::LeaderPriority(service.leader_priority()),
         Call::Connectivity => Reply::Connectivity(service.connectivity()),
+        Call::Warnings => Reply::Warnings(service.warnings()),
         Call::Sentinel => Reply::Sentinel(service.sentinel_addresses()),
         Call::Clock => Reply::Clock {
             unix_ms: host::unix_ms(),

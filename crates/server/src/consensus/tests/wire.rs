@@ -27,6 +27,7 @@ use crate::table::{
     ImportOutcome, KeyedReply, Origin, Outcome, Refusal as TableRefusal, Reservation, SessionId,
     Table, TokenChange, TokenId, testing,
 };
+use crate::telemetry::warnings::Warning;
 use crate::types::{Entry, Leadership, Membership, Payload, Proposal, StoredMembership};
 
 fn hex(bytes: &[u8]) -> String {
@@ -631,6 +632,19 @@ fn connectivity_encoding_is_stable() {
     assert_encoding(
         &Reply::Connectivity(connectivity),
         "12000000 01 0100000000000000 0300000000000000",
+    );
+}
+
+#[test]
+fn warnings_encoding_is_stable() {
+    assert_encoding(&Call::Warnings, "12000000");
+    let warning = Warning {
+        source: "a".to_owned(),
+        message: "b".to_owned(),
+    };
+    assert_encoding(
+        &Reply::Warnings(vec![warning]),
+        "13000000 0100000000000000 0100000000000000 61 0100000000000000 62",
     );
 }
 

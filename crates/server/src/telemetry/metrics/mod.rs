@@ -31,6 +31,7 @@ pub(crate) use self::load::{Load, LoadSampler};
 pub(crate) use self::raft::RaftMetrics;
 pub(crate) use self::timings::Timings;
 pub(crate) use self::windows::{Loss, WindowMetrics};
+use super::warnings::Warnings;
 
 /// An exposition format. Both have the same series.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +56,8 @@ pub(crate) struct Metrics {
     pub(crate) disk_syncs: Timings,
     /// Values reserved and lost in cache windows.
     pub(crate) windows: WindowMetrics,
+    /// The current problems of this node's host.
+    pub(crate) warnings: Warnings,
     certificates: Family<[(&'static str, &'static str); 1], Gauge>,
     authorities: Family<[(&'static str, &'static str); 1], Gauge>,
     last_backup: Gauge,
@@ -128,6 +131,8 @@ impl Default for Metrics {
         );
         let windows = WindowMetrics::default();
         windows.register(&mut registry);
+        let warnings = Warnings::default();
+        warnings.register(&mut registry);
         let certificates = Family::default();
         registry.register(
             "certificate_expiry_timestamp_seconds",
@@ -154,6 +159,7 @@ impl Default for Metrics {
             raft,
             disk_syncs,
             windows,
+            warnings,
             certificates,
             authorities,
             last_backup,

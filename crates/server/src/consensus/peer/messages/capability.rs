@@ -11,6 +11,7 @@ pub(crate) enum Capability {
     AutoPromote,
     Positions,
     Connectivity,
+    Warnings,
 }
 
 /// The major and minor number of a release.
@@ -23,6 +24,7 @@ impl Capability {
             Self::Sentinel | Self::AutoPromote => (0, 3),
             Self::Positions => (0, 6),
             Self::Connectivity => (0, 8),
+            Self::Warnings => (0, 9),
         }
     }
 
@@ -53,7 +55,7 @@ mod tests {
     #[test]
     fn only_earlier_releases_lack_a_capability() {
         let released = [
-            "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0",
+            "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0",
         ];
         let later = [env!("CARGO_PKG_VERSION"), "0.10.0", "1.0.0-rc.1"];
         let versions = [&released[..], &later].concat();
@@ -68,6 +70,7 @@ mod tests {
         assert_eq!(lacking(Capability::Sentinel), ["0.1.0", "0.2.0"]);
         assert_eq!(lacking(Capability::AutoPromote), ["0.1.0", "0.2.0"]);
         assert_eq!(lacking(Capability::Positions), released[..5]);
-        assert_eq!(lacking(Capability::Connectivity), released);
+        assert_eq!(lacking(Capability::Connectivity), released[..7]);
+        assert_eq!(lacking(Capability::Warnings), released);
     }
 }

@@ -33,6 +33,7 @@ pub(crate) use self::status::{ClusterView, Connectivity, LogStatus, MemberView, 
 use crate::formats::{LeadershipFormat, LogIdFormat, VoteFormat};
 use crate::table::{BatchResult, FeatureLevel};
 use crate::telemetry::trace::Span;
+use crate::telemetry::warnings::Warning;
 use crate::types::{Member, NodeId, SentinelAddresses, TypeConfig};
 
 /// The version of the whole peer protocol. Nodes with different versions reject each other.
@@ -120,6 +121,8 @@ pub(crate) enum Call {
     },
     /// Requests the state of the peer's connections. Requires [`Capability::Connectivity`].
     Connectivity,
+    /// Requests the problems of the peer's host. Requires [`Capability::Warnings`].
+    Warnings,
 }
 
 /// The reply to a [`Call`].
@@ -172,6 +175,8 @@ pub(crate) enum Reply {
     Positions(PositionsReply),
     /// Reply to [`Call::Connectivity`].
     Connectivity(Connectivity),
+    /// Reply to [`Call::Warnings`].
+    Warnings(Vec<Warning>),
 }
 
 /// The result of a forwarded batch.

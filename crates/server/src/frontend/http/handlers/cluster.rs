@@ -7,8 +7,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, MemberBody, MemberRole, PeerConnectionFailureBody,
-    PeerTlsFailureBody, TransferBody, TransferredBody,
+    ClusterBody, ClusterStatusBody, HostWarningBody, MemberBody, MemberRole,
+    PeerConnectionFailureBody, PeerTlsFailureBody, TransferBody, TransferredBody,
 };
 use serde::Deserialize;
 
@@ -54,6 +54,7 @@ pub(crate) async fn show(
         unreachable_from: sources.iter().copied().map(NodeId::get).collect(),
     });
     let peer_connection_failures = failures.collect();
+    let host_warnings = describe_warnings(&status);
     let restore_wait = status.restore_wait.as_ref();
     let restore_wait = restore_wait.map(|wait| format!("{wait}; {}", wait.advice()));
     let cluster = describe(status);
@@ -64,7 +65,19 @@ pub(crate) async fn show(
         restore_wait,
         peer_tls_failures,
         peer_connection_failures,
+        host_warnings,
     }))
+}
+
+fn describe_warnings(status: &ClusterStatus) -> Vec<HostWarningBody> {
+    let bodies = status.host_warnings.iter().flat_map(|(node, warnings)| {
+        warnings.iter().map(|warning| HostWarningBody {
+            node: node.get(),
+            source: warning.source.clone(),
+            message: warning.message.clone(),
+        })
+    });
+    bodies.collect()
 }
 
 /// Transfers leadership to the named voter, or to any healthy voter if none is named.

@@ -75,6 +75,7 @@ function showCluster(cluster) {
     document.title = level === "ok" ? "Highwater" : `${health} – Highwater`;
     showState("#health", level, health);
     showState("#outage", "bad", summary.outage(cluster));
+    showState("#host-warnings", "warn", summary.hostWarnings(cluster));
     answer("leader", summary.leader(cluster, seen.events));
     answer("loss", summary.loss(cluster));
     answer("disk", summary.disk(cluster));

@@ -57,6 +57,11 @@ function connectionFailures({ peer_connection_failures: failures = [] }) {
     return failures.map(({ node, unreachable_from: ids }) => `${nodes(ids.map((id) => ({ id })))} cannot connect to node ${node}.`);
 }
 
+// Returns one sentence for each problem of a member's host, or "" if there is none.
+export function hostWarnings({ host_warnings: warnings = [] }) {
+    return warnings.map(({ node, message }) => `Node ${node}: ${message}.`).join(" ");
+}
+
 // Returns the reason why the cluster cannot grant ids, or "" if it can.
 export function outage(cluster) {
     if (cluster.restore_wait) {
@@ -83,6 +88,9 @@ export function health(cluster) {
     }
     if (outage(cluster)) {
         return ["bad", voting(cluster).isLost ? "Quorum lost" : "No leader"];
+    }
+    if (hostWarnings(cluster)) {
+        return ["warn", "Degraded"];
     }
     const isWell = (member) => member.reachable && member.disk === "fit" && !isSlow(member);
     const isConnected = connectionFailures(cluster).length === 0;
