@@ -1,12 +1,10 @@
 //! Logging setup. Logs go to standard error, with constant messages and variable data in fields.
 
-use std::io::{self, StderrLock};
-use std::sync::atomic::{AtomicBool, Ordering};
-
+use highwater_server::telemetry::stderr::{self, LogWriter};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::writer::OptionalWriter;
 
+use super::error::CliError;
 use super::settings::{Settings, Source, clean};
 
 /// The directives that keep dependencies quiet. openraft's `info` output is useful only to its
@@ -42,9 +40,6 @@ const OLD_TARGETS: [(&str, &[&str]); 4] = [
     ),
     ("highwater::server", &["highwater_server"]),
 ];
-
-/// Whether [`stop`] has been called.
-static IS_STOPPED: AtomicBool = AtomicBool::new(false);
 
 // The variants of these enums have no doc comments, which clap would add to the help.
 
@@ -132,10 +127,9 @@ fn is_valid(directive: &str) -> bool {
 pub(super) fn start(format: LogFormat, filter: &Filter) {
     let lines = tracing_subscriber::fmt()
         .with_env_filter(EnvFilter::new(&filter.directives))
-        // Drop a line that cannot be written. Reporting the failure on standard error would panic,
-        // so a full log disk would stop the node.
+        // The subscriber would print its own errors directly, which can block or panic.
         .log_internal_errors(false)
-        .with_writer(writer);
+        .with_writer(|| LogWriter);
     let started = match format {
         LogFormat::Text => lines.with_ansi(false).try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
@@ -147,19 +141,12 @@ pub(super) fn start(format: LogFormat, filter: &Filter) {
     }
 }
 
-/// Discards all later log lines. Other threads run until the process exits, and must not log after
-/// its exit message.
-pub(super) fn stop() {
-    IS_STOPPED.store(true, Ordering::SeqCst);
-}
-
-/// Returns the writer for one log line. It holds the lock of standard error from before the check,
-/// so the line cannot follow anything that is printed after [`stop`].
-fn writer() -> OptionalWriter<StderrLock<'static>> {
-    let stderr = io::stderr().lock();
-    (!IS_STOPPED.load(Ordering::SeqCst))
-        .then_some(stderr)
-        .into()
+/// Initializes logging for a process that serves requests, which must not wait for the reader of
+/// standard error.
+pub(super) fn start_queued(format: LogFormat, filter: &Filter) -> Result<(), CliError> {
+    stderr::start_queue().map_err(|source| CliError::Runtime { source })?;
+    start(format, filter);
+    Ok(())
 }
 
 /// Rewrites the directives of a filter that name a log target of release 0.1.0.

@@ -29,6 +29,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{Args as _, Command, CommandFactory as _, Parser, Subcommand};
 use highwater_server::panic_guard;
+use highwater_server::telemetry::stderr;
 use serde_json::json;
 
 use command_line::{CommandLine, Invocation, ParseError};
@@ -180,10 +181,11 @@ pub fn main() -> ExitCode {
         Err(ParseError::Setting(error)) => Err(error),
     };
     let exit = result.unwrap_or_else(|error| {
-        logging::stop();
+        stderr::stop_logging();
         output.error(&error);
         error.exit()
     });
+    stderr::flush();
     exit.into()
 }
 
@@ -228,7 +230,7 @@ fn run(invocation: Invocation, output: &Output) -> Result<Exit, CliError> {
         CliCommand::Lease(args) => lease::run(&args, output),
         CliCommand::Next(args) => next::run(&args, output),
         CliCommand::Agent { args, log } => {
-            logging::start(LogFormat::Text, &Filter::new(log.log_level, &settings));
+            logging::start_queued(LogFormat::Text, &Filter::new(log.log_level, &settings))?;
             agent::run(args, &settings, output)
         }
         CliCommand::Sequence(args) => sequence::run(args, output),

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::ColorChoice;
 use highwater_client::ChangeStatus;
 use highwater_client::Setback;
+use highwater_server::telemetry::stderr;
 use serde::Serialize;
 use serde_json::json;
 
@@ -234,8 +235,7 @@ fn write_stdout(
 }
 
 fn print_stderr(text: impl Display) {
-    // If standard error is closed, the error cannot be reported anywhere.
-    drop(writeln!(io::stderr().lock(), "{text}"));
+    stderr::print(&format!("{text}\n"));
 }
 
 /// A text table. Each column is as wide as its widest cell.

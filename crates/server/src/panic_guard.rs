@@ -8,12 +8,13 @@
 
 use std::any::Any;
 use std::cell::Cell;
-use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use highwater_common::sync::IgnorePoison as _;
+
+use crate::telemetry::stderr;
 
 /// The prefix of sled's thread names.
 const SLED_THREADS: &str = "sled-";
@@ -22,6 +23,8 @@ const SLED_THREADS: &str = "sled-";
 static GUARDS: AtomicU32 = AtomicU32::new(0);
 /// The message of the last panic caught under a guard, on any thread.
 static CAUGHT: Mutex<Option<String>> = Mutex::new(None);
+/// Held by the thread whose panic exits the process.
+static EXITING: Mutex<()> = Mutex::new(());
 
 thread_local! {
     /// The number of active `catch_panics` calls on this thread.
@@ -119,15 +122,17 @@ fn message(payload: &(dyn Any + Send)) -> String {
 )]
 fn exit_process(text: &str) {
     let line = format!("highwater: internal error, exiting: {text}; please report this\n");
-    // The lock is never released, so no other thread logs after this line.
-    let mut stderr = std::io::stderr().lock();
-    // If stderr is closed, there is nowhere to report that.
-    drop(stderr.write_all(line.as_bytes()));
+    // The lock is never released, so a panic on another thread prints no second line.
+    let _first = EXITING.lock();
+    stderr::stop_logging();
+    stderr::print(&line);
+    stderr::flush();
     std::process::exit(1);
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
     use std::process::{Command, Output};
     use std::thread;
 
@@ -172,6 +177,7 @@ mod tests {
     fn unguarded_panic_prints_one_line_and_exits_with_1() {
         if is_child() {
             install();
+            stderr::start_queue().unwrap();
             drop(thread::spawn(|| panic!("the\nqueue is gone")).join());
             return;
         }

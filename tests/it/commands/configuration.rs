@@ -599,7 +599,7 @@ async fn log_level_and_log_filter_select_the_lines() {
         let mut command = highwater_command(serve_args(&data_dir));
         let node = Node::spawn(command.args(level).env("HIGHWATER_LOG", filter), &log);
         wait_until_ready(&data_dir).await;
-        node.kill().await;
+        assert!(node.terminate().await.success());
 
         let log = fs::read_to_string(&log).unwrap();
         let found = (

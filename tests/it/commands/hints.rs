@@ -228,11 +228,8 @@ async fn tls_failures_are_described_in_words() {
     scratch
         .fails(&list(&api), 2, "requires TLS", "use https:// in --url")
         .await;
-    assert!(
-        node.log().contains("code=\"tls_required\""),
-        "{}",
-        node.log()
-    );
+    let code = "code=\"tls_required\"";
+    wait_until(code, async || node.log().contains(code)).await;
     fs::write(scratch.path("large.crt"), vec![b'x'; 1024 * 1024 + 1]).unwrap();
     for (file, cause) in [
         ("ca.key", "contains no valid PEM certificate"),

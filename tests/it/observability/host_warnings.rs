@@ -1,17 +1,21 @@
 //! Tests that a node survives the problems of its host, and that `status` names them.
 
-use std::fs::{self, OpenOptions};
-use std::io::Write as _;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
 use highwater::chaos::ClusterSize;
-use rustix::fs::{CWD, Mode, mkfifoat};
+use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::Signal;
 
 use crate::support::cli::highwater;
 use crate::support::cluster::{WAIT_TIMEOUT, program, send, start_cluster};
-use crate::support::node::wait_for;
+use crate::support::node::{
+    Node, highwater_command, lease_photos, serve_args, wait_for, wait_until, wait_until_ready,
+    with_args,
+};
 
 /// Waits until `status --check` exits with this code and prints this text.
 async fn wait_for_check(url: &str, exit: i32, text: &str) {
@@ -61,4 +65,94 @@ async fn warnings_of_all_members_degrade_the_status_with_and_without_a_leader() 
     // The followers start no election before their long timeout.
     cluster.signal(leader, Signal::STOP).unwrap();
     wait_for_check(&url, 8, &warning((leader + 1) % 3 + 1)).await;
+}
+
+/// A named pipe that the test reads only on demand.
+struct UnreadPipe(File);
+
+impl UnreadPipe {
+    fn create(path: &Path) -> Self {
+        create_pipe(path);
+        let file = rustix::fs::open(path, OFlags::RDWR | OFlags::NONBLOCK, Mode::empty());
+        Self(file.unwrap().into())
+    }
+
+    fn fill(&mut self) {
+        for size in [4096, 1] {
+            let mut writes = (0..1 << 20).map(|_| self.0.write(&vec![b'\n'; size]));
+            assert!(writes.any(|written| written.is_err()));
+        }
+    }
+
+    /// Returns the text that the pipe holds.
+    fn drain(&mut self) -> String {
+        let mut bytes = Vec::new();
+        let error = self.0.read_to_end(&mut bytes).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+}
+
+#[tokio::test]
+async fn node_serves_and_stops_while_nothing_reads_its_log_or_its_notifications() {
+    let guard = tempfile::tempdir().unwrap();
+    let data_dir = guard.path().join("data");
+    let log = guard.path().join("log");
+    let notify = guard.path().join("notify");
+    let mut pipe = UnreadPipe::create(&log);
+    pipe.fill();
+    let _socket = UnixDatagram::bind(&notify).unwrap();
+    // The queue of the socket counts messages, and each sender can fill only its own buffer.
+    let mut sends = (0..1 << 16).map(|_| {
+        let sender = UnixDatagram::unbound().unwrap();
+        sender.set_nonblocking(true).unwrap();
+        sender.send_to(b"", &notify)
+    });
+    assert!(sends.any(|sent| sent.is_err()));
+    let mut command = highwater_command(with_args(serve_args(&data_dir), &["--log-level=info"]));
+    let node = Node::spawn(command.env("NOTIFY_SOCKET", &notify), &log);
+    let url = wait_until_ready(&data_dir).await;
+
+    wait_for_check(&url, 10, "node 1: its standard error is not being read").await;
+    wait_for_check(&url, 10, "node 1: its service manager does not read").await;
+    lease_photos(&[url]).await;
+
+    assert!(node.terminate().await.success());
+}
+
+#[tokio::test]
+async fn node_counts_dropped_log_lines_and_prints_its_error_once_the_reader_is_back() {
+    let guard = tempfile::tempdir().unwrap();
+    let data_dir = guard.path().join("data");
+    let log = guard.path().join("log");
+    let mut pipe = UnreadPipe::create(&log);
+    let mut command = highwater_command(serve_args(&data_dir));
+    let mut node = Node::spawn(command.env("HIGHWATER_LOG", "info,traces=debug"), &log);
+    let url = wait_until_ready(&data_dir).await;
+    pipe.fill();
+
+    // Each traced request logs its path.
+    let long = format!("{url}/{}", "x".repeat(12_000));
+    let traced = ["traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"];
+    wait_until("the node drops a line", async || {
+        for _ in 0..20 {
+            send("GET", &long, "", &traced).await;
+        }
+        let metrics = send("GET", &format!("{url}/metrics"), "", &[]).await.text;
+        !metrics.contains("\nhighwater_stderr_lines_dropped_total 0\n")
+    })
+    .await;
+
+    let mut text = String::new();
+    let mut wait_for_text = async |part: &str| {
+        let is_read = async || {
+            text.push_str(&pipe.drain());
+            text.contains(part)
+        };
+        wait_until(part, is_read).await;
+    };
+    wait_for_text("dropped log lines that standard error did not accept lines=").await;
+    fs::remove_dir_all(&data_dir).unwrap();
+    wait_for_text("\nhighwater: ").await;
+    assert_eq!(node.wait_for_exit().await.code(), Some(1));
 }

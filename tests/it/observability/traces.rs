@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use crate::support::cluster::{
-    self, WAIT_TIMEOUT, follower_url, program_under, send, three_nodes_with,
+    self, WAIT_TIMEOUT, follower_url, program_under, send, three_nodes_with, wait_for_log,
 };
 
 const SAMPLED: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
@@ -28,6 +28,9 @@ async fn sampled_request_is_logged_by_receiving_node_and_leader() {
         index = answer.json()["index"].as_u64().unwrap();
     }
 
+    for node in [asked, leader] {
+        wait_for_log(&cluster, node, SAMPLED).await;
+    }
     let [at_asked] = &trace_lines(directory.path(), asked)[..] else {
         panic!("{:?}", trace_lines(directory.path(), asked));
     };
@@ -64,6 +67,7 @@ async fn failed_request_is_logged_with_client_request_id() {
     let answer = send("GET", &url, "", &[&format!("X-Request-Id: {SAMPLED}")]).await;
 
     assert_eq!(answer.status, 503, "{}", answer.text);
+    wait_for_log(&cluster, 1, SAMPLED).await;
     let trace_lines = trace_lines(directory.path(), 1).concat();
     assert!(trace_lines.contains("request failed"), "{trace_lines}");
 }

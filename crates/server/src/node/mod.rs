@@ -6,6 +6,7 @@
 mod check;
 pub(crate) mod engine;
 mod error;
+mod host_watch;
 mod listeners;
 mod open_files;
 mod prerequisites;
@@ -74,7 +75,11 @@ pub fn run(
     stop: BoxFuture<'_, ()>,
     reloads: watch::Receiver<()>,
 ) -> BoxFuture<'_, Result<(), ServerError>> {
-    Box::pin(run_until_stopped(config, stop, reloads))
+    Box::pin(async move {
+        let ended = Box::pin(run_until_stopped(config, stop, reloads)).await;
+        supervisor::flush().await;
+        ended
+    })
 }
 
 async fn run_until_stopped(
@@ -245,6 +250,7 @@ impl Node {
             tasks,
         };
         node.reopen_logs_on(reloads);
+        node.watch_host();
         Ok(node)
     }
 

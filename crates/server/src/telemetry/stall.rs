@@ -4,14 +4,16 @@
 //! A stall is measured in checks and not in time, so that a paused process does not blame its host.
 
 use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::timeout;
 
 /// The pause between checks.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of checks after which a pending operation counts as stalled.
-/// Test: `only_work_that_stays_pending_is_reported`.
+/// Tests: `only_work_that_stays_pending_is_reported`,
+/// `activity_is_stalled_only_while_an_operation_is_pending_and_none_completes`.
 const PENDING_CHECKS_MAX: u32 = 5;
 
 /// Waits for `work`, and calls `on_stall` once if it stalls.
@@ -26,11 +28,74 @@ pub(crate) async fn supervise<T>(work: impl Future<Output = T>, on_stall: impl F
     work.await
 }
 
+/// The counts of the blocking operations of other threads, from which a [`Detector`] finds a stall.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    started: AtomicU64,
+    completed: AtomicU64,
+}
+
+impl Activity {
+    pub(crate) const fn new() -> Self {
+        Self {
+            started: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
+        }
+    }
+
+    /// Runs an operation that may block.
+    pub(crate) fn track<T>(&self, operation: impl FnOnce() -> T) -> T {
+        self.started.fetch_add(1, Ordering::Relaxed);
+        let result = operation();
+        self.completed.fetch_add(1, Ordering::Relaxed);
+        result
+    }
+}
+
+/// The observer of one [`Activity`].
+#[derive(Debug, Default)]
+pub(crate) struct Detector {
+    /// The operations that had completed at the previous check.
+    completed: u64,
+    /// The number of consecutive checks with a pending operation and no progress.
+    pending_checks: u32,
+}
+
+impl Detector {
+    /// Returns whether the activity has stalled. The caller calls it once per [`CHECK_INTERVAL`].
+    pub(crate) fn check(&mut self, activity: &Activity) -> bool {
+        let completed = activity.completed.load(Ordering::Relaxed);
+        let is_pending = activity.started.load(Ordering::Relaxed) > completed;
+        self.pending_checks = if is_pending && completed == self.completed {
+            self.pending_checks.saturating_add(1)
+        } else {
+            0
+        };
+        self.completed = completed;
+        self.pending_checks >= PENDING_CHECKS_MAX
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::sleep;
 
     use super::*;
+
+    #[test]
+    fn activity_is_stalled_only_while_an_operation_is_pending_and_none_completes() {
+        let activity = Activity::new();
+        let mut detector = Detector::default();
+        let mut check = || detector.check(&activity);
+
+        let when_idle = [(); 9].map(|()| check());
+        let when_pending = activity.track(|| [(); 6].map(|()| check()));
+        let when_busy = [(); 9].map(|()| activity.track(&mut check));
+
+        assert_eq!(when_idle, [false; 9]);
+        assert_eq!(when_pending, [false, false, false, false, true, true]);
+        assert_eq!(when_busy, [false; 9]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_work_that_stays_pending_is_reported() {

@@ -13,6 +13,9 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::stall::CHECK_INTERVAL;
 
 /// Maximum characters in a message. The rest is cut off.
 /// Test: `message_is_one_line_of_limited_length`.
@@ -22,14 +25,18 @@ const MESSAGE_CHARS_MAX: usize = 300;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Source {
     Credentials,
+    Stderr,
+    ServiceManager,
 }
 
 impl Source {
-    const ALL: &[Self] = &[Self::Credentials];
+    const ALL: &[Self] = &[Self::Credentials, Self::Stderr, Self::ServiceManager];
 
     const fn name(self) -> &'static str {
         match self {
             Self::Credentials => "credentials",
+            Self::Stderr => "stderr",
+            Self::ServiceManager => "service_manager",
         }
     }
 }
@@ -71,6 +78,22 @@ impl Warnings {
         if messages.remove(&source).is_some() {
             tracing::info!(source = source.name(), "host problem has ended");
             self.set_gauge(source, 0);
+        }
+    }
+
+    /// Keeps the warning of `source` equal to the result of `find_problem`, which runs once per
+    /// check interval and must not block. Never returns.
+    pub(crate) async fn watch(
+        self,
+        source: Source,
+        mut find_problem: impl FnMut() -> Option<String>,
+    ) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            match find_problem() {
+                Some(message) => self.set(source, &message),
+                None => self.clear(source),
+            }
         }
     }
 

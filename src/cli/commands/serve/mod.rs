@@ -66,7 +66,7 @@ pub(in crate::cli) fn run(args: Args, settings: &Settings) -> Result<Exit, CliEr
         end_with_stdin()?;
     }
     let filter = Filter::new(args.options.log.log_level, settings);
-    logging::start(args.options.log_format, &filter);
+    logging::start_queued(args.options.log_format, &filter)?;
     for error in &settings.warnings {
         tracing::warn!(%error, "environment variable ignored");
     }

@@ -195,7 +195,8 @@ async fn single_line_without_a_checksum_halts_only_its_node_which_keeps_voting()
     site.stop(&[2]).await;
     assert_eq!(site.lease(1, 1).await.first(), 101);
     assert!(site.reports_halt(3).await && !site.reports_halt(1).await);
-    assert!(site.running[&3].log().contains("move that grant log aside"));
+    let advice = "move that grant log aside";
+    wait_until(advice, async || site.running[&3].log().contains(advice)).await;
     site.stop(&[3]).await;
     fs::rename(site.path("3.grants"), site.path("aside")).unwrap();
     site.start(&[2, 3]).await;

@@ -1,4 +1,4 @@
-//! The standard `process_*` metrics of Prometheus client libraries.
+//! The standard `process_*` metrics of Prometheus client libraries, and the dropped log lines.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,6 +9,8 @@ use prometheus_client::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
+use crate::telemetry::stderr;
+
 /// Reads the process's current resource use. Omits a metric that the system does not report, such
 /// as those from `/proc` outside Linux.
 pub(super) fn registry(started: SystemTime) -> Registry {
@@ -18,6 +20,11 @@ pub(super) fn registry(started: SystemTime) -> Registry {
         "process_cpu_seconds",
         "User and system CPU time used by the process",
         ConstCounter::new(cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9),
+    );
+    registry.register(
+        "highwater_stderr_lines_dropped",
+        "Log lines that were dropped because standard error did not accept them",
+        ConstCounter::new(stderr::dropped_lines()),
     );
     let status = process_status().unwrap_or_default();
     let field = |name: &str| {

@@ -1,0 +1,17 @@
+//! Starts the periodic checks that set and clear the node's warnings about its host.
+
+use super::{Node, supervisor};
+use crate::telemetry::stderr;
+use crate::telemetry::warnings::Source;
+
+impl Node {
+    pub(super) fn watch_host(&self) {
+        self.watch(Source::Stderr, stderr::stall_check());
+        self.watch(Source::ServiceManager, supervisor::stall_check());
+    }
+
+    fn watch(&self, source: Source, check: impl FnMut() -> Option<String> + Send + 'static) {
+        let warnings = self.metrics.warnings.clone();
+        self.tasks.spawn(warnings.watch(source, check));
+    }
+}
