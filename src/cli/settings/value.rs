@@ -61,16 +61,24 @@ pub(in crate::cli) fn clean(text: &str) -> &str {
 
 /// Returns the cleaned value, or the items of a list. Returns nothing if the value is blank.
 pub(super) fn split(arg: &Arg, raw: &OsStr) -> Vec<OsString> {
-    // A path that exists is used as written. Cleaning it could move a node from its data directory
-    // to an empty one, where it would start a new cluster.
-    let is_literal = is_path(arg) && Path::new(raw).symlink_metadata().is_ok();
-    let Some(text) = raw.to_str().filter(|_| !is_literal) else {
-        return vec![raw.to_owned()];
+    let as_written = vec![raw.to_owned()];
+    let Some(text) = raw.to_str() else {
+        return as_written;
     };
     let delimiter = arg.get_value_delimiter();
     let items = clean(text).split(|character| Some(character) == delimiter);
     let items = items.map(clean).filter(|item| !item.is_empty());
-    items.map(OsString::from).collect()
+    let cleaned: Vec<OsString> = items.map(OsString::from).collect();
+    // Avoid the file system if possible. A hung volume would block here, before a node can log it.
+    if cleaned == as_written {
+        return cleaned;
+    }
+    // A path that exists is used as written. Cleaning it could move a node from its data directory
+    // to an empty one, where it would start a new cluster.
+    if is_path(arg) && Path::new(raw).symlink_metadata().is_ok() {
+        return as_written;
+    }
+    cleaned
 }
 
 /// Runs the option's parser on each value, and rejects a URL in place of an address.

@@ -6,16 +6,18 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-use highwater::chaos::ClusterSize;
+use highwater::chaos::{ClusterSize, DiskAction, DiskFault, LocalCluster};
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
+use rustix::io::Errno;
 use rustix::process::Signal;
 
 use crate::support::cli::highwater;
-use crate::support::cluster::{WAIT_TIMEOUT, program, send, start_cluster};
+use crate::support::cluster::{WAIT_TIMEOUT, program, send, start_cluster, wait_for_log};
 use crate::support::node::{
     Node, highwater_command, lease_photos, serve_args, wait_for, wait_until, wait_until_ready,
     with_args,
 };
+use crate::support::preload::FaultInjector;
 
 /// Waits until `status --check` exits with this code and prints this text.
 async fn wait_for_check(url: &str, exit: i32, text: &str) {
@@ -155,4 +157,78 @@ async fn node_counts_dropped_log_lines_and_prints_its_error_once_the_reader_is_b
     fs::remove_dir_all(&data_dir).unwrap();
     wait_for_text("\nhighwater: ").await;
     assert_eq!(node.wait_for_exit().await.code(), Some(1));
+}
+
+/// Starts a node with both logs, applies `action` to their `call`, and writes a record to each.
+async fn break_logs(root: &Path, call: &str, action: DiskAction) -> (LocalCluster, FaultInjector) {
+    let faults = FaultInjector::new(root);
+    let audit = format!("--audit-log={}/records.audit", root.display());
+    let grants = format!("--grant-log={}/records.grants", root.display());
+    let program = faults.program(&[]);
+    let cluster = start_cluster(root, ClusterSize::One, program, &[&audit, &grants]).await;
+    faults.inject(DiskFault {
+        call,
+        path: "/records.",
+        nth: 1,
+        action,
+    });
+    lease_photos(&cluster.urls()).await;
+    (cluster, faults)
+}
+
+// The audit log waits for its fsync in the writer, and the grant log on a second thread.
+#[tokio::test]
+async fn hung_logs_are_reported_in_the_status_and_at_shutdown() {
+    let guard = tempfile::tempdir().unwrap();
+    let (mut cluster, _faults) = break_logs(guard.path(), "fdatasync", DiskAction::Hang).await;
+    let url = cluster.url(1).unwrap();
+
+    for log in ["audit log", "grant log"] {
+        let warning = format!("node 1: the {log} is not being written: its file does not respond");
+        wait_for_check(&url, 10, &warning).await;
+    }
+
+    let ended = cluster.terminate_all(WAIT_TIMEOUT).await.unwrap();
+    assert!(ended[0].success());
+    wait_for_log(
+        &cluster,
+        1,
+        "last log records are written log=\"grant-log\"",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn warning_about_a_failing_log_ends_without_a_new_record() {
+    let guard = tempfile::tempdir().unwrap();
+    let no_space = DiskAction::FailAll(Errno::NOSPC.raw_os_error());
+    let (cluster, faults) = break_logs(guard.path(), "write", no_space).await;
+    let url = cluster.url(1).unwrap();
+    wait_for_check(
+        &url,
+        10,
+        "the grant log is not being written: No space left",
+    )
+    .await;
+
+    faults.clear();
+
+    wait_for_check(&url, 0, "healthy").await;
+    let grants = fs::read_to_string(guard.path().join("records.grants")).unwrap();
+    assert!(grants.contains(r#""missing":1"#), "{grants}");
+}
+
+#[tokio::test]
+async fn starting_node_names_the_file_that_it_waits_for_and_obeys_sigterm() {
+    let guard = tempfile::tempdir().unwrap();
+    let secret = guard.path().join("secret");
+    create_pipe(&secret);
+    let flags = ["--cluster-secret-file", secret.to_str().unwrap()];
+    let arguments = with_args(serve_args(&guard.path().join("data")), &flags);
+
+    let node = Node::start(&guard.path().join("log"), arguments);
+
+    node.wait_until_logged("cluster secret file does not respond", 1)
+        .await;
+    assert!(node.terminate().await.success());
 }

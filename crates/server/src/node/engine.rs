@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::prerequisites::wait_for_file;
 use crate::batcher::{Batcher, Relay};
 use crate::config::{AutoCreate, Config, Exposure, SnapshotInterval, Timing};
 use crate::consensus::{
@@ -209,7 +210,7 @@ impl Engine {
         let cluster = self.record.cluster;
         let dialed_by = Instant::now() + self.redial_time;
         self.tasks.spawn(async move {
-            let grants = grant_log.recent_grants(cluster).await;
+            let grants = wait_for_file("the grant log", grant_log.recent_grants(cluster)).await;
             // This fails only if Raft has stopped, and then the process exits.
             if consensus
                 .reads

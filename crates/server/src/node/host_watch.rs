@@ -8,6 +8,12 @@ impl Node {
     pub(super) fn watch_host(&self) {
         self.watch(Source::Stderr, stderr::stall_check());
         self.watch(Source::ServiceManager, supervisor::stall_check());
+        if let Some(check) = self.audit.problem_check() {
+            self.watch(Source::AuditLog, check);
+        }
+        if let Some(check) = self.grant_log.problem_check() {
+            self.watch(Source::GrantLog, check);
+        }
     }
 
     fn watch(&self, source: Source, check: impl FnMut() -> Option<String> + Send + 'static) {

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use highwater_common::secrets::TokenSecret;
 use tokio::sync::watch;
 
 use super::sockets::{BoundSocket, Sockets};
@@ -76,6 +77,7 @@ impl Node {
             sockets: &self.sockets,
             connections_max: self.connections_max,
             tls: self.tls.as_ref(),
+            leaf_token: self.leaf_token.as_ref(),
             audit: &self.audit,
             grant_log: &self.grant_log,
             shutdown: &self.shutdown,
@@ -91,6 +93,7 @@ pub(super) struct ApiServer<'a> {
     pub(super) sockets: &'a Sockets,
     pub(super) connections_max: usize,
     pub(super) tls: Option<&'a ApiTls>,
+    pub(super) leaf_token: Option<&'a TokenSecret>,
     pub(super) audit: &'a Audit,
     pub(super) grant_log: &'a GrantLog,
     pub(super) shutdown: &'a Shutdown,

@@ -30,6 +30,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::check::check;
 use self::engine::{Engine, EngineStore};
 pub use self::error::ServerError;
+use self::prerequisites::{access_file, open_optional};
 use self::startup::{HostCheck, JoinProgress, Joiner, Lobby, Probation, StartMode};
 use crate::config::{Config, ConfigError};
 use crate::consensus::{Consensus, InitialMembers};
@@ -158,6 +159,8 @@ struct Node {
     grant_log: GrantLog,
     /// The initial admin token, from the node's token file.
     admin_token: Option<TokenSecret>,
+    /// The token for requests to the Leaf listener, which cannot send one.
+    leaf_token: Option<TokenSecret>,
     /// TLS for client connections, if configured.
     tls: Option<ApiTls>,
     /// Authenticates connections to and from peers.
@@ -193,15 +196,20 @@ impl Node {
         // Validate the configuration before creating the data directory.
         let connections_max = open_files::connections_max()?;
         let admin_token = config.admin_token_file.as_deref();
-        let admin_token = admin_token.map(secrets::read_or_create_token);
-        let admin_token = admin_token.transpose().map_err(ConfigError::from)?;
+        let admin_token = open_optional("token file", admin_token, secrets::read_or_create_token);
+        let admin_token = admin_token.await.map_err(ConfigError::from)?;
+        let leaf_token = prerequisites::read_leaf_token(&config).await?;
         let metrics = Metrics::default();
         let credentials = prerequisites::load_credentials(&config, &metrics).await?;
         let sockets = prerequisites::wait_for_sockets(&config).await?;
         let tasks = Tasks::default();
         tasks.spawn(credentials.reloader.run(reloads.clone()));
         let dir = match config.auto_join() {
-            None => startup::open_directory(&config)?,
+            None => {
+                let file = format!("the data directory {}", config.data_dir.display());
+                let config = config.clone();
+                access_file(&file, move || startup::open_directory(&config)).await?
+            }
             Some(join_config) => {
                 let lobby = Lobby {
                     config: &config,
@@ -210,20 +218,21 @@ impl Node {
                     connections_max,
                     metrics: &metrics,
                     admin_token: admin_token.as_ref(),
+                    leaf_token: leaf_token.as_ref(),
                     tls: credentials.api.as_ref(),
                     peer_auth: &credentials.peer_auth,
                 };
                 Box::pin(lobby.open_directory()).await?
             }
         };
-        let audit = match &config.audit_log {
-            Some(path) => Audit::open(path).map_err(ServerError::audit_log(path))?,
-            None => Audit::default(),
-        };
-        let grant_log = match &config.grant_log {
-            Some(path) => GrantLog::open(path).map_err(ServerError::grant_log(path))?,
-            None => GrantLog::default(),
-        };
+        let audit = open_optional("audit log", config.audit_log.as_deref(), |path| {
+            Audit::open(path).map_err(ServerError::audit_log(path))
+        });
+        let audit = audit.await?.unwrap_or_default();
+        let grant_log = open_optional("grant log", config.grant_log.as_deref(), |path| {
+            GrantLog::open(path).map_err(ServerError::grant_log(path))
+        });
+        let grant_log = grant_log.await?.unwrap_or_default();
         let node = Self {
             id: Arc::default(),
             config,
@@ -238,6 +247,7 @@ impl Node {
             events: Events::default(),
             grant_log,
             admin_token,
+            leaf_token,
             stopping: CancellationToken::new(),
             join_progress: JoinProgress::default(),
             shutdown: Shutdown::default(),

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use highwater_common::secrets;
-
 use super::ServerError;
 use super::listeners::ApiServer;
 use super::sockets::{BoundSocket, Sockets};
@@ -96,10 +94,9 @@ impl ApiServer<'_> {
                 }));
             }
             Protocol::Leaf | Protocol::Tinyid => {
-                let leaf_token = config.leaf_token_file.as_deref().map(secrets::read_token);
                 let settings = Arc::new(segment::Settings {
                     protocol: listener.protocol,
-                    leaf_token: leaf_token.transpose().map_err(ConfigError::from)?,
+                    leaf_token: self.leaf_token.cloned(),
                     snowflake_sequence: config.leaf_snowflake_sequence.clone(),
                     segment_size: config.tinyid_segment_size,
                     browsers: BrowserPolicy {

@@ -27,16 +27,26 @@ pub(crate) enum Source {
     Credentials,
     Stderr,
     ServiceManager,
+    AuditLog,
+    GrantLog,
 }
 
 impl Source {
-    const ALL: &[Self] = &[Self::Credentials, Self::Stderr, Self::ServiceManager];
+    const ALL: &[Self] = &[
+        Self::Credentials,
+        Self::Stderr,
+        Self::ServiceManager,
+        Self::AuditLog,
+        Self::GrantLog,
+    ];
 
     const fn name(self) -> &'static str {
         match self {
             Self::Credentials => "credentials",
             Self::Stderr => "stderr",
             Self::ServiceManager => "service_manager",
+            Self::AuditLog => "audit_log",
+            Self::GrantLog => "grant_log",
         }
     }
 }

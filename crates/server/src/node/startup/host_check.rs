@@ -4,11 +4,11 @@
 //! A cluster file has peer addresses, so its hosts are probed there, which needs no `--ca-cert`.
 //! Only the API reports the epoch, so it is queried once a probe has found another cluster.
 
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_common::wire::ClusterStatusBody;
+use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
 use super::join_addresses::url_address;
@@ -17,6 +17,7 @@ use super::survey::{Report, Survey};
 use super::{BootstrapError, absolute, store_state};
 use crate::config::ClusterMode;
 use crate::consensus::{self, Consensus, Gate, LogThrottle};
+use crate::node::prerequisites::access_file;
 use crate::node::{Node, ServerError};
 use crate::store::{BootstrapState, FormationRecord};
 use crate::types::Address;
@@ -31,7 +32,7 @@ pub(in crate::node) struct HostCheck<'a> {
     node: &'a Node,
     record: &'a FormationRecord,
     /// Holds `None` if the cluster file has an API address that is not valid in a URL.
-    survey: OnceLock<Option<Survey>>,
+    survey: OnceCell<Option<Survey>>,
 }
 
 impl<'a> HostCheck<'a> {
@@ -39,7 +40,7 @@ impl<'a> HostCheck<'a> {
         Self {
             node,
             record,
-            survey: OnceLock::new(),
+            survey: OnceCell::new(),
         }
     }
 
@@ -247,9 +248,15 @@ impl<'a> HostCheck<'a> {
         else {
             return Vec::new();
         };
-        let build = || Survey::new(join, self.node.admin_token.as_ref()).ok();
+        // A client reads its CA certificates, and this node may be serving.
+        let build = || {
+            let join = join.clone();
+            let token = self.node.admin_token.clone();
+            let build = move || Survey::new(&join, token.as_ref()).ok();
+            access_file("the file of CA certificates", build)
+        };
         let mut hosts = Vec::new();
-        if let Some(survey) = self.survey.get_or_init(build) {
+        if let Some(survey) = self.survey.get_or_init(build).await {
             let collect = survey.find(|target, report| {
                 if let Report::Member(status) = report {
                     hosts.extend(parse_host(url_address(&target.url)?, &status));

@@ -4,8 +4,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::syncer::Syncer;
+use crate::telemetry::stall::Activity;
 
 /// Default maximum size of one file.
 /// Test: `full_file_is_rotated_and_old_files_are_limited`.
@@ -27,6 +29,8 @@ pub(super) struct RotatingFile {
     may_have_partial_line: bool,
     /// Started by the first `sync_in_background`.
     syncer: Option<Syncer>,
+    /// The fsyncs of `syncer`, and of its predecessors.
+    pub(super) background_syncs: Arc<Activity>,
 }
 
 impl RotatingFile {
@@ -46,13 +50,17 @@ impl RotatingFile {
             bytes_max,
             may_have_partial_line: true,
             syncer: None,
+            background_syncs: Arc::default(),
         })
     }
 
     /// Opens the path again, so that lines go to a new file after another program has renamed the
     /// current one. On error, the current file stays in use.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
-        *self = Self::open_with_limit(&self.path, self.bytes_max)?;
+        *self = Self {
+            background_syncs: Arc::clone(&self.background_syncs),
+            ..Self::open_with_limit(&self.path, self.bytes_max)?
+        };
         Ok(())
     }
 
@@ -79,7 +87,7 @@ impl RotatingFile {
 
     /// Makes the appended lines durable.
     pub(super) fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        sync_data(&self.file)
     }
 
     /// Has another thread make the appended lines durable. If that thread has failed, this call does
@@ -87,7 +95,9 @@ impl RotatingFile {
     pub(super) fn sync_in_background(&mut self) -> io::Result<()> {
         if self.syncer.is_none() {
             let file = self.file.try_clone();
-            self.syncer = (file.and_then(|file| Syncer::start(move || file.sync_data()))).ok();
+            let syncs = Arc::clone(&self.background_syncs);
+            let start = |file| Syncer::start(move || syncs.track(|| sync_data(&file)));
+            self.syncer = file.and_then(start).ok();
         }
         if self.syncer.as_ref().is_some_and(Syncer::request) {
             return Ok(());
@@ -111,6 +121,14 @@ impl RotatingFile {
 
     fn rotated_path(&self, number: u32) -> PathBuf {
         rotated_path(&self.path, number)
+    }
+}
+
+/// Makes the file durable. A pipe or a device, such as `/dev/stdout`, has no fsync and needs none.
+fn sync_data(file: &File) -> io::Result<()> {
+    match file.sync_data() {
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+        synced => synced,
     }
 }
 
@@ -157,6 +175,15 @@ mod tests {
         assert_eq!(read(path), "32\n33\n");
         assert_eq!(read(file.rotated_path(1)), "30\n31\n");
         assert_eq!(read(file.rotated_path(OLD_FILES_MAX)), "16\n17\n");
+    }
+
+    #[test]
+    fn device_without_fsync_is_no_failure() {
+        let mut file = RotatingFile::open(Path::new("/dev/null")).unwrap();
+
+        file.append(b"line\n").unwrap();
+
+        file.sync().unwrap();
     }
 
     #[test]

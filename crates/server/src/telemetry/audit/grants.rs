@@ -138,6 +138,11 @@ impl GrantLog {
         }
     }
 
+    /// Returns a check for `Warnings::watch`, if the log is enabled.
+    pub(crate) fn problem_check(&self) -> Option<impl FnMut() -> Option<String> + use<>> {
+        Some(self.0.as_ref()?.queue.problem_check())
+    }
+
     /// Makes the writer reopen the file, which another program may have renamed.
     pub(crate) fn reopen(&self) {
         if let Some(log) = &self.0 {

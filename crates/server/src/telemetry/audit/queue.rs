@@ -3,27 +3,33 @@
 //! Producers never block, so no request or election waits for the log's disk. A dedicated thread
 //! writes the queued records in batches. A record is dropped if the queue is full or the write
 //! fails. The next successful write starts with a line that reports how many were dropped.
+//! [`Queue::problem_check`] reports a log that hangs or fails.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::oneshot;
 
 use super::file::RotatingFile;
+use crate::host::advice_for;
+use crate::telemetry::stall::{Activity, Detector};
 
 /// How long shutdown waits for the last records to be written. The node then exits without them.
-/// Not reached: the disk would have to hang at that moment.
+/// Test: `hung_logs_are_reported_in_the_status_and_at_shutdown`.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before a failed log is written again, so that its warning ends without a new record.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Approximate maximum bytes per write.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// A record that is written to a log file.
 pub(super) trait LogRecord: Send + 'static {
-    /// The log's name, used for its thread and in the node's own log messages.
+    /// The log's name, which is also its flag. Its thread and the node's own messages use it.
     const NAME: &'static str;
 
     /// Appends the record to `text`, as complete lines with the timestamp `at`.
@@ -46,6 +52,16 @@ pub(super) struct Queue<T> {
     missing: Arc<Missing>,
     /// A request to reopen the file. It is not an entry, because a full queue would drop it.
     must_reopen: Arc<AtomicBool>,
+    health: Arc<Health>,
+}
+
+/// The state of the writer, as far as an operator must know it.
+#[derive(Debug, Default)]
+struct Health {
+    writes: Activity,
+    background_syncs: Arc<Activity>,
+    /// The error of the latest write with its fix, or `None` if that write succeeded.
+    failure: Mutex<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -70,6 +86,10 @@ impl<T: LogRecord> Queue<T> {
         let (wakeup_sender, wakeups) = sync_channel(1);
         let missing = Arc::new(Missing::default());
         let must_reopen = Arc::new(AtomicBool::new(false));
+        let health = Arc::new(Health {
+            background_syncs: Arc::clone(&file.background_syncs),
+            ..Health::default()
+        });
         let writer = Writer {
             entries,
             wakeups,
@@ -77,13 +97,14 @@ impl<T: LogRecord> Queue<T> {
             text: Vec::new(),
             missing: Arc::clone(&missing),
             must_reopen: Arc::clone(&must_reopen),
-            has_logged_error: false,
+            health: Arc::clone(&health),
         };
         let queue = Self {
             entries: sender,
             wakeups: wakeup_sender,
             missing,
             must_reopen,
+            health,
         };
         (queue, writer)
     }
@@ -115,16 +136,50 @@ impl<T: LogRecord> Queue<T> {
         self.missing.refusals.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Waits up to `FLUSH_TIMEOUT` until all queued records are written. Returns immediately if the
-    /// queue is full.
+    /// Returns a check for `Warnings::watch`, which finds a log that is not being written.
+    pub(super) fn problem_check(&self) -> impl FnMut() -> Option<String> + use<T> {
+        let health = Arc::clone(&self.health);
+        let mut writes = Detector::default();
+        let mut syncs = Detector::default();
+        move || {
+            let is_write_stalled = writes.check(&health.writes);
+            let is_sync_stalled = syncs.check(&health.background_syncs);
+            let cause = if is_write_stalled || is_sync_stalled {
+                format!(
+                    "its file does not respond; check the volume of --{}",
+                    T::NAME
+                )
+            } else {
+                health.failure.lock().ignore_poison().clone()?
+            };
+            let name = T::NAME.replace('-', " ");
+            Some(format!("the {name} is not being written: {cause}"))
+        }
+    }
+
+    /// Waits up to `FLUSH_TIMEOUT` until all queued records are written, and logs an error if they
+    /// are not. The records are then lost, as they would be if the node were killed.
     pub(super) async fn flush(&self) {
         let (waiter, written) = oneshot::channel();
-        let is_queued = self.entries.try_send(Entry::Flush(waiter)).is_ok();
+        // A full queue drops the waiter, which ends the wait immediately.
+        self.entries.try_send(Entry::Flush(waiter)).ok();
         self.wake_writer();
-        if is_queued {
-            // On timeout the records are lost, as they would be if the node were killed.
-            drop(tokio::time::timeout(FLUSH_TIMEOUT, written).await);
+        let has_ended = matches!(
+            tokio::time::timeout(FLUSH_TIMEOUT, written).await,
+            Ok(Ok(()))
+        );
+        if !has_ended || self.health.has_failed() {
+            tracing::error!(
+                log = T::NAME,
+                "exiting before the last log records are written"
+            );
         }
+    }
+}
+
+impl Health {
+    fn has_failed(&self) -> bool {
+        self.failure.lock().ignore_poison().is_some()
     }
 }
 
@@ -137,8 +192,7 @@ pub(super) struct Writer<T> {
     text: Vec<u8>,
     missing: Arc<Missing>,
     must_reopen: Arc<AtomicBool>,
-    /// Whether the current run of write failures has been reported in the node's own log.
-    has_logged_error: bool,
+    health: Arc<Health>,
 }
 
 impl<T: LogRecord> Writer<T> {
@@ -150,10 +204,20 @@ impl<T: LogRecord> Writer<T> {
 
     /// Writes records until the queue is dropped.
     pub(super) fn run(mut self) {
-        while self.wakeups.recv().is_ok() {
+        while self.wait_for_work() {
             self.write_queued();
         }
         self.write_queued();
+    }
+
+    /// Waits for a wakeup, or until a failed write is due again. Returns false once the queue has
+    /// been dropped.
+    fn wait_for_work(&self) -> bool {
+        if self.health.has_failed() {
+            return self.wakeups.recv_timeout(RETRY_INTERVAL)
+                != Err(RecvTimeoutError::Disconnected);
+        }
+        self.wakeups.recv().is_ok()
     }
 
     /// Returns whether a wakeup is pending, and discards it.
@@ -164,27 +228,34 @@ impl<T: LogRecord> Writer<T> {
 
     /// Writes the queued entries, in chunks.
     fn write_queued(&mut self) {
+        let health = Arc::clone(&self.health);
         loop {
             let chunk = self.encode_chunk();
-            if self.must_reopen.swap(false, Ordering::Acquire)
-                && let Err(error) = self.file.reopen()
-            {
-                tracing::error!(%error, log = T::NAME, "cannot reopen log; keeping the open file");
-            }
-            if chunk.records > 0 {
-                self.write(chunk.records);
-            }
-            for waiter in chunk.waiters {
-                if let Err(error) = self.file.sync() {
-                    tracing::error!(%error, log = T::NAME, "cannot fsync log");
-                }
-                // The waiter may have timed out.
-                waiter.send(()).ok();
-            }
+            let is_full = chunk.is_full;
+            health.writes.track(|| self.write_chunk(chunk));
             // Records that arrived during the write come with a wakeup of their own.
-            if !chunk.is_full {
+            if !is_full {
                 return;
             }
+        }
+    }
+
+    fn write_chunk(&mut self, chunk: Chunk) {
+        if self.must_reopen.swap(false, Ordering::Acquire)
+            && let Err(error) = self.file.reopen()
+        {
+            tracing::error!(%error, log = T::NAME, "cannot reopen log; keeping the open file");
+        }
+        // After a failure, the line that reports the gap is due even without a record.
+        if chunk.records > 0 || self.health.has_failed() {
+            self.write(chunk.records);
+        }
+        for waiter in chunk.waiters {
+            if let Err(error) = self.file.sync() {
+                tracing::error!(%error, log = T::NAME, "cannot fsync log");
+            }
+            // The waiter may have timed out.
+            waiter.send(()).ok();
         }
     }
 
@@ -219,7 +290,7 @@ impl<T: LogRecord> Writer<T> {
         let lines = self.missing.lines.swap(0, Ordering::Relaxed);
         let refusals = self.missing.refusals.swap(0, Ordering::Relaxed);
         match self.append(lines, refusals) {
-            Ok(()) => self.has_logged_error = false,
+            Ok(()) => *self.health.failure.lock().ignore_poison() = None,
             Err(error) => self.count_dropped(lines + records, refusals, &error),
         }
     }
@@ -236,13 +307,14 @@ impl<T: LogRecord> Writer<T> {
     }
 
     /// Counts what `error` kept out of the file, so that the next write reports it.
-    fn count_dropped(&mut self, lines: u64, refusals: u64, error: &io::Error) {
+    fn count_dropped(&self, lines: u64, refusals: u64, error: &io::Error) {
         self.missing.lines.fetch_add(lines, Ordering::Relaxed);
         self.missing.refusals.fetch_add(refusals, Ordering::Relaxed);
-        if !self.has_logged_error {
+        if !self.health.has_failed() {
             tracing::error!(%error, log = T::NAME, "cannot write log record");
-            self.has_logged_error = true;
         }
+        let failure = format!("{error}; {}", advice_for(error));
+        *self.health.failure.lock().ignore_poison() = Some(failure);
     }
 }
 

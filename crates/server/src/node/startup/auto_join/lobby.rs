@@ -47,6 +47,7 @@ pub(in crate::node) struct Lobby<'a> {
     pub(in crate::node) connections_max: usize,
     pub(in crate::node) metrics: &'a Metrics,
     pub(in crate::node) admin_token: Option<&'a TokenSecret>,
+    pub(in crate::node) leaf_token: Option<&'a TokenSecret>,
     pub(in crate::node) tls: Option<&'a ApiTls>,
     pub(in crate::node) peer_auth: &'a PeerAuth,
 }
@@ -234,6 +235,7 @@ impl Lobby<'_> {
             sockets: self.sockets,
             connections_max: self.connections_max,
             tls: self.tls,
+            leaf_token: self.leaf_token,
             // The logs may be in the data directory, which must stay empty.
             audit: &Audit::default(),
             grant_log: &GrantLog::default(),
