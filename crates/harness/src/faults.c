@@ -7,8 +7,10 @@
  *
  *     CALL PATH NTH ACTION DELAY_MS
  *
- * CALL      A comma-separated list of write, pwrite, fsync, fdatasync and sync_file_range.
- * PATH      A substring of the path of the affected files.
+ * CALL      A comma-separated list of write, pwrite, fsync, fdatasync, sync_file_range and
+ *           pthread_create.
+ * PATH      A substring of the path of the affected files. For pthread_create, the file is
+ *           standard error.
  * NTH       The first matching call that is affected, counted from 1 since the control file was
  *           written.
  * ACTION    Positive: that call fails with this errno. The control file is renamed to
@@ -24,6 +26,7 @@
  * on a path below FAULTS_ROOT, and "failed PATH" before a call fails with a positive ACTION.
  */
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
@@ -153,4 +156,11 @@ int fdatasync(int fd) {
 
 int sync_file_range(int fd, off_t offset, off_t size, unsigned int flags) {
     return fails("sync_file_range", fd) ? -1 : syscall(SYS_sync_file_range, fd, offset, size, flags);
+}
+
+int pthread_create(pthread_t *thread, const pthread_attr_t *attributes, void *(*run)(void *), void *argument) {
+    int (*create)(pthread_t *, const pthread_attr_t *, void *(*)(void *), void *) = dlsym(RTLD_NEXT, "pthread_create");
+    /* Traces list only the calls on files. */
+    if (!getenv("FAULTS_TRACE") && fails("pthread_create", STDERR_FILENO)) return errno;
+    return create(thread, attributes, run, argument);
 }

@@ -27,6 +27,7 @@ pub fn compile_faults(directory: &Path) -> Result<PathBuf, HarnessError> {
             "-shared", "-fPIC", "-O1", "-Wall", "-Wextra", "-Werror", "-o",
         ])
         .args([&library, &source])
+        .arg("-ldl")
         .output()
         .map_err(HarnessError::file(&source, "run cc on"))?;
     if !output.status.success() {

@@ -10,6 +10,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
 use std::sync::LazyLock;
+use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -31,6 +32,8 @@ pub(crate) fn advice_for(error: &io::Error) -> &'static str {
         io::ErrorKind::NotFound | io::ErrorKind::NotADirectory | io::ErrorKind::IsADirectory => {
             "check the path"
         }
+        // The node opens no file in nonblocking mode, so only the start of a thread fails this way.
+        io::ErrorKind::WouldBlock => "raise the limit on processes, which also counts threads",
         _ => "check the disk and its mount options",
     }
 }
@@ -84,7 +87,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 }
 
 /// Runs long work on a new low-priority thread with this name, so that it yields the CPU to
-/// requests. Fails if the thread cannot be started.
+/// requests. If the host allows no more threads, runs it like [`blocking`].
 pub(crate) async fn in_background<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
@@ -93,11 +96,19 @@ pub(crate) async fn in_background<T: Send + 'static>(
         return Ok(work());
     }
     let thread = std::thread::Builder::new().name(name.to_owned());
-    let thread = thread.spawn(move || {
+    // A failed start drops its closure, so the thread gets the work only afterwards.
+    let (sender, receiver) = sync_channel::<Box<dyn FnOnce() -> T + Send>>(1);
+    let started = thread.spawn(move || {
         lower_thread_priority(NICENESS);
-        work()
-    })?;
-    blocking(move || thread.join().unwrap_or_else(|panic| resume_unwind(panic))).await
+        receiver.recv().map(|work| work())
+    });
+    let Ok(thread) = started else {
+        return blocking(work).await;
+    };
+    // The channel has room, and the thread waits for this message.
+    sender.send(Box::new(work)).ok();
+    let result = blocking(move || thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
+    result.await?.map_err(io::Error::other)
 }
 
 /// How long the result of a lookup counts as current while the next lookup is slow.

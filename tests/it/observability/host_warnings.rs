@@ -232,3 +232,39 @@ async fn starting_node_names_the_file_that_it_waits_for_and_obeys_sigterm() {
         .await;
     assert!(node.terminate().await.success());
 }
+
+#[tokio::test]
+async fn node_that_cannot_start_threads_builds_snapshots_and_names_the_cause() {
+    let guard = tempfile::tempdir().unwrap();
+    let faults = FaultInjector::new(guard.path());
+    let flags = ["--snapshot-entries=100"];
+    let cluster = start_cluster(guard.path(), ClusterSize::One, faults.program(&[]), &flags).await;
+    let url = cluster.url(1).unwrap();
+    lease_photos(&cluster.urls()).await;
+
+    faults.inject(DiskFault {
+        call: "pthread_create",
+        path: "/",
+        nth: 1,
+        action: DiskAction::FailAll(Errno::AGAIN.raw_os_error()),
+    });
+
+    wait_until("the node has a snapshot", async || {
+        let lease = send(
+            "POST",
+            &format!("{url}/v1/sequences/photos/leases"),
+            "",
+            &[],
+        )
+        .await;
+        assert_eq!(lease.status, 201, "{}", lease.text);
+        let status = send("GET", &format!("{url}/v1/cluster"), "", &[])
+            .await
+            .json();
+        status["members"][0]["snapshot_index"].as_u64() > Some(50)
+    })
+    .await;
+    wait_for_check(&url, 10, "node 1: it cannot start a thread").await;
+    faults.clear();
+    wait_for_check(&url, 0, "healthy").await;
+}

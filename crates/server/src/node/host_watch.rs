@@ -1,6 +1,6 @@
 //! Starts the periodic checks that set and clear the node's warnings about its host.
 
-use super::{Node, supervisor};
+use super::{Node, supervisor, threads};
 use crate::telemetry::stderr;
 use crate::telemetry::warnings::Source;
 
@@ -8,6 +8,7 @@ impl Node {
     pub(super) fn watch_host(&self) {
         self.watch(Source::Stderr, stderr::stall_check());
         self.watch(Source::ServiceManager, supervisor::stall_check());
+        self.watch(Source::Threads, threads::limit_check());
         if let Some(check) = self.audit.problem_check() {
             self.watch(Source::AuditLog, check);
         }

@@ -17,6 +17,7 @@ mod startup;
 mod supervisor;
 #[cfg(test)]
 mod tests;
+mod threads;
 
 use std::future::Future;
 use std::pin::pin;
@@ -77,6 +78,7 @@ pub fn run(
     reloads: watch::Receiver<()>,
 ) -> BoxFuture<'_, Result<(), ServerError>> {
     Box::pin(async move {
+        threads::reserve();
         let ended = Box::pin(run_until_stopped(config, stop, reloads)).await;
         supervisor::flush().await;
         ended

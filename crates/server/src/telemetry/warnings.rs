@@ -29,6 +29,7 @@ pub(crate) enum Source {
     ServiceManager,
     AuditLog,
     GrantLog,
+    Threads,
 }
 
 impl Source {
@@ -38,6 +39,7 @@ impl Source {
         Self::ServiceManager,
         Self::AuditLog,
         Self::GrantLog,
+        Self::Threads,
     ];
 
     const fn name(self) -> &'static str {
@@ -47,6 +49,7 @@ impl Source {
             Self::ServiceManager => "service_manager",
             Self::AuditLog => "audit_log",
             Self::GrantLog => "grant_log",
+            Self::Threads => "threads",
         }
     }
 }

@@ -14,6 +14,7 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::panic::resume_unwind;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures::future::{Either, select};
 use highwater_common::platform::node::raise_open_files_limit;
@@ -93,11 +94,15 @@ pub(in crate::cli) fn run(args: Args, settings: &Settings) -> Result<Exit, CliEr
 /// Builds the Tokio runtime. With one thread it uses the current-thread scheduler, which avoids the
 /// cost of work stealing.
 fn runtime(threads: usize) -> io::Result<Runtime> {
-    if threads == 1 {
-        return Builder::new_current_thread().enable_all().build();
-    }
-    Builder::new_multi_thread()
+    let mut builder = if threads == 1 {
+        Builder::new_current_thread()
+    } else {
+        Builder::new_multi_thread()
+    };
+    builder
         .worker_threads(threads)
+        // Keep idle blocking threads, because the host may not allow new ones later.
+        .thread_keep_alive(Duration::MAX)
         .enable_all()
         .build()
 }

@@ -173,8 +173,7 @@ impl RateTracker {
             let skipped = self.tables.skipped_values();
             let table = self.tables.table();
             let last = self.samples.lock().ignore_poison().last.clone();
-            // Sample in the background, because a large table is slow to scan. If no thread is
-            // available, the next sample covers both intervals.
+            // Sample in the background, because a large table is slow to scan.
             let sampling = host::in_background("pace", move || sample(at, &table, &skipped, last));
             if let Ok(sample) = sampling.await {
                 self.samples.lock().ignore_poison().push(sample);
