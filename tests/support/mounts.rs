@@ -37,6 +37,22 @@ impl SmallDisk {
         }
     }
 
+    /// Sets the total number of inodes. With 0, the file system reports none and has no limit.
+    pub(crate) fn limit_inodes(&self, inodes: u64) {
+        let mounted = Command::new("mount")
+            .args(["-o", &format!("remount,nr_inodes={inodes}")])
+            .arg(&self.path)
+            .status()
+            .unwrap();
+        assert!(mounted.success());
+    }
+
+    /// Returns the number of inodes in use.
+    pub(crate) fn used_inodes(&self) -> u64 {
+        let found = statvfs(&self.path).unwrap();
+        found.f_files - found.f_ffree
+    }
+
     /// Returns the free space in bytes.
     pub(crate) fn free(&self) -> u64 {
         let found = statvfs(&self.path).unwrap();

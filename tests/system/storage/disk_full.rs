@@ -179,6 +179,52 @@ fn assert_disk_full_message(line: &str, data_dir: &Path) {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn node_without_free_inodes_warns_and_postpones_its_snapshot() {
+    if !mounts::enter_private_mounts() {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let program = program_under(&[&free_space_setting(0), "HIGHWATER_SNAPSHOT_ENTRIES=100"]);
+    let (mut cluster, disks) = start(directory.path(), ClusterSize::One, program).await;
+    let data_dir = cluster.data_dir(1).unwrap().to_owned();
+    let url = cluster.urls().remove(0);
+    let status = async || {
+        send("GET", &format!("{url}/v1/cluster"), "", &[])
+            .await
+            .json()
+    };
+    let has_warning = async || status().await["host_warnings"][0]["source"] == "inodes";
+    let has_snapshot = async || status().await["members"][0]["snapshot_index"].as_u64() > Some(50);
+    cluster::create_sequence(&cluster, "p").await;
+    wait_until("the ballast exists", async || {
+        data_dir.join("ballast").exists()
+    })
+    .await;
+
+    disks[0].limit_inodes(disks[0].used_inodes());
+
+    for _ in 0..250 {
+        assert_eq!(lease(&url).await.status, 201);
+    }
+    wait_until("the node warns", has_warning).await;
+    assert!(!has_snapshot().await);
+
+    // A few free inodes are enough.
+    disks[0].limit_inodes(disks[0].used_inodes() + 3);
+    wait_until("the node has a snapshot", has_snapshot).await;
+    wait_until("the warning ends", async || !has_warning().await).await;
+
+    cluster.kill(&[1]).await.unwrap();
+    disks[0].limit_inodes(disks[0].used_inodes());
+    cluster.start_all().unwrap();
+    wait_for_log(&cluster, 1, "waiting for free inodes before starting").await;
+    // The file system now reports 0 inodes in total, as btrfs does.
+    disks[0].limit_inodes(0);
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+    wait_until("the warning ends", async || !has_warning().await).await;
+}
+
 // The node restarts while the disk is still full, and needs no repair afterward.
 #[tokio::test(flavor = "multi_thread")]
 async fn node_exits_on_enospc_and_restarts_without_repair() {

@@ -68,6 +68,16 @@ pub fn available_bytes(file: &File) -> io::Result<u64> {
     }
 }
 
+/// Returns the number of inodes available to this process in the file system that holds `file`, or
+/// `None` if it has no fixed number, like btrfs.
+///
+/// # Errors
+/// Returns the error of the system call.
+pub fn available_inodes(file: &File) -> io::Result<Option<u64>> {
+    let found = rustix::fs::fstatvfs(file)?;
+    Ok((found.f_files > 0).then_some(found.f_favail))
+}
+
 /// Adds `niceness` to the nice value of the calling thread, if possible. Does nothing on macOS,
 /// where the value belongs to the whole process.
 pub fn lower_thread_priority(niceness: i32) {

@@ -9,6 +9,7 @@ use crate::config::{ConfigError, ListenerKind};
 use crate::consensus::{ConsensusError, DivergenceError, FormationError, RejectedByPeer};
 use crate::host::advice_for;
 use crate::security::SecurityError;
+use crate::store::inodes;
 use crate::store::{DirectoryLost, FailureReceiver, StoreError, StoreFailure};
 use crate::types::Address;
 
@@ -143,6 +144,10 @@ impl ServerError {
     fn disk(path: &Path, cause: io::Error) -> Self {
         let path = path.to_path_buf();
         match cause.kind() {
+            io::ErrorKind::StorageFull if inodes::are_exhausted(&path) => {
+                let cause = io::Error::new(cause.kind(), inodes::EXHAUSTED);
+                Self::DiskFull { path, cause }
+            }
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
                 Self::DiskFull { path, cause }
             }

@@ -1,8 +1,14 @@
 //! Starts the periodic checks that set and clear the node's warnings about its host.
 
+use std::path::PathBuf;
+
+use tokio::time::sleep;
+
 use super::{Node, supervisor, threads};
+use crate::store::inodes;
+use crate::telemetry::stall::CHECK_INTERVAL;
 use crate::telemetry::stderr;
-use crate::telemetry::warnings::Source;
+use crate::telemetry::warnings::{Source, Warnings};
 
 impl Node {
     pub(super) fn watch_host(&self) {
@@ -15,10 +21,28 @@ impl Node {
         if let Some(check) = self.grant_log.problem_check() {
             self.watch(Source::GrantLog, check);
         }
+        let warnings = self.metrics.warnings.clone();
+        self.tasks
+            .spawn(watch_inodes(self.dir.path().to_owned(), warnings));
     }
 
     fn watch(&self, source: Source, check: impl FnMut() -> Option<String> + Send + 'static) {
         let warnings = self.metrics.warnings.clone();
         self.tasks.spawn(warnings.watch(source, check));
+    }
+}
+
+async fn watch_inodes(data_dir: PathBuf, warnings: Warnings) {
+    let message = format!(
+        "{}, so it postpones snapshots; delete unrelated files there",
+        inodes::EXHAUSTED
+    );
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if inodes::check_exhausted(&data_dir).await {
+            warnings.set(Source::Inodes, &message);
+        } else {
+            warnings.clear(Source::Inodes);
+        }
     }
 }

@@ -282,6 +282,7 @@ impl Node {
         // The steps from here on write to the disk.
         let space = DiskSpace::of(&self.dir)?;
         space.wait_for_space().await;
+        space.wait_for_inodes().await;
         self.probation.update(&self.config, &self.dir)?;
 
         if self.waits_for_others() {

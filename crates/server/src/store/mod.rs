@@ -60,6 +60,7 @@ pub(crate) use directory_watch::{DirectoryLost, DirectoryWatch};
 pub(crate) use disk::bootstrap_state::{BootstrapState, ForeignDial};
 pub(crate) use disk::data_dir::DataDir;
 pub(crate) use disk::identity::{FormationRecord, Identity, StoreState};
+pub(crate) use disk::inodes;
 pub(crate) use disk::names::READY_NAME;
 pub use disk::reset::{reset, was_reset};
 pub(crate) use disk::space::DiskSpace;

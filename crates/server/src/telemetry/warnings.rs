@@ -30,6 +30,7 @@ pub(crate) enum Source {
     AuditLog,
     GrantLog,
     Threads,
+    Inodes,
 }
 
 impl Source {
@@ -40,6 +41,7 @@ impl Source {
         Self::AuditLog,
         Self::GrantLog,
         Self::Threads,
+        Self::Inodes,
     ];
 
     const fn name(self) -> &'static str {
@@ -50,6 +52,7 @@ impl Source {
             Self::AuditLog => "audit_log",
             Self::GrantLog => "grant_log",
             Self::Threads => "threads",
+            Self::Inodes => "inodes",
         }
     }
 }

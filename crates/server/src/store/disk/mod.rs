@@ -9,6 +9,7 @@ pub(super) mod directory;
 pub(super) mod durable_file;
 pub(super) mod frame;
 pub(super) mod identity;
+pub(crate) mod inodes;
 pub(super) mod names;
 pub(super) mod removal;
 pub(super) mod reset;

@@ -13,6 +13,8 @@ pub(crate) const DATABASE_NAME: &str = "sled";
 pub(crate) const SNAPSHOTS_NAME: &str = "snapshots";
 /// The file that reserves space for a start on a full disk.
 pub(crate) const BALLAST_NAME: &str = "ballast";
+/// The empty file that exists for a moment while the node tests for a free inode.
+pub(crate) const INODE_PROBE_NAME: &str = "inode-probe";
 /// The file that a node writes before it serves.
 pub(crate) const READY_NAME: &str = "ready.json";
 /// The evidence of a history conflict.

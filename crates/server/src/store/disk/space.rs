@@ -17,6 +17,7 @@ use highwater_common::platform::node::{allocate, available_bytes};
 use rand::RngCore;
 
 use super::data_dir::DataDir;
+use super::inodes;
 use super::names::BALLAST_NAME;
 use crate::store::error::StoreError;
 
@@ -68,6 +69,19 @@ impl DiskSpace {
                 tracing::warn!(error = %shortage, "waiting for free disk space before starting");
                 warned = true;
             }
+            tokio::time::sleep(START_PAUSE).await;
+        }
+    }
+
+    /// Waits until the node can create files.
+    pub(crate) async fn wait_for_inodes(&self) {
+        if inodes::check_exhausted(&self.path).await {
+            tracing::warn!(
+                error = inodes::EXHAUSTED,
+                "waiting for free inodes before starting"
+            );
+        }
+        while inodes::check_exhausted(&self.path).await {
             tokio::time::sleep(START_PAUSE).await;
         }
     }

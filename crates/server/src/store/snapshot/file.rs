@@ -271,6 +271,10 @@ impl SnapshotDirectory {
         self.publish(temporary, digest, state.meta.clone())
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
     pub(super) fn temporary(&self) -> TemporaryFile {
         TemporaryFile {
             path: self

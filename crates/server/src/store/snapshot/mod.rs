@@ -17,19 +17,40 @@ pub(super) mod receiver;
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::Snapshot;
 use openraft::type_config::alias::SnapshotOf;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::sleep;
 
 use self::current::CurrentSnapshot;
 use self::file::{SnapshotDirectory, SnapshotFile};
 use self::format::State;
+use super::disk::inodes;
 use super::failure::FailureSender;
+use super::log::size::LogSize;
 use super::log::writer::WriterCommand;
 use crate::host;
-use crate::types::TypeConfig;
+use crate::types::{LogId, TypeConfig};
+
+/// The pause between checks for a free inode.
+const INODE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The limit on the growth of the log while a snapshot is postponed (bounded resources, I9).
+#[derive(Debug, Clone)]
+pub(super) struct LogHold {
+    pub(super) size: LogSize,
+    pub(super) bytes_max: u64,
+}
+
+impl LogHold {
+    /// Returns whether the log after `last` is still below the limit.
+    pub(super) fn has_room_after(&self, last: Option<LogId>) -> bool {
+        self.size.above(last).bytes < self.bytes_max
+    }
+}
 
 /// A builder that writes a point-in-time state to a file while the state machine keeps applying
 /// entries.
@@ -37,12 +58,29 @@ use crate::types::TypeConfig;
 pub(crate) struct SnapshotBuilder {
     state: State,
     snapshots: SnapshotManager,
+    log_hold: Option<LogHold>,
+}
+
+impl SnapshotBuilder {
+    /// Waits until the snapshot's file can be created, or until the log has reached its limit. The
+    /// build then fails, which exits the process.
+    async fn wait_for_inode(&self) {
+        let Some(log_hold) = &self.log_hold else {
+            return;
+        };
+        while log_hold.has_room_after(self.state.meta.last_log_id)
+            && inodes::check_exhausted(self.snapshots.directory.path()).await
+        {
+            sleep(INODE_PAUSE).await;
+        }
+    }
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotFile>> {
+        self.wait_for_inode().await;
         // Move the state, so that any data that only this copy holds is freed on the background
         // thread.
         let state = std::mem::take(&mut self.state);
@@ -83,10 +121,11 @@ impl SnapshotManager {
     }
 
     /// Returns a builder for a snapshot of `state`.
-    pub(super) fn builder(&self, state: State) -> SnapshotBuilder {
+    pub(super) fn builder(&self, state: State, log_hold: Option<LogHold>) -> SnapshotBuilder {
         SnapshotBuilder {
             state,
             snapshots: self.clone(),
+            log_hold,
         }
     }
 

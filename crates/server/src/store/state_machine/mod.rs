@@ -30,7 +30,7 @@ use super::error::or_none;
 use super::log::size::LogSize;
 use super::snapshot::file::SnapshotFile;
 use super::snapshot::format::State;
-use super::snapshot::{SnapshotBuilder, SnapshotManager, to_raft_snapshot};
+use super::snapshot::{LogHold, SnapshotBuilder, SnapshotManager, to_raft_snapshot};
 use crate::host;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
@@ -51,16 +51,8 @@ pub(crate) struct StateMachine {
     shared: TableReader,
     snapshots: SnapshotManager,
     level_max: FeatureLevel,
-    /// The limit on log growth while a snapshot is being sent.
+    /// The limit on log growth while a snapshot is postponed.
     log_hold: Option<LogHold>,
-}
-
-/// A limit on the log retained for a follower that is receiving a snapshot and needs the following
-/// entries next.
-#[derive(Debug)]
-struct LogHold {
-    size: LogSize,
-    bytes_max: u64,
 }
 
 /// A handle that reads the table as of the last applied entry. Clones read the same table.
@@ -197,7 +189,8 @@ impl StateMachine {
     }
 
     /// Postpones new snapshots while one is being sent, until the log after it reaches `bytes_max`.
-    /// This retains the entries that the receiver needs next (databendlabs/openraft#1706).
+    /// This retains the entries that the receiver needs next (databendlabs/openraft#1706). The same
+    /// limit applies while a snapshot waits for a free inode.
     pub(crate) fn hold_log_for_transfers(&mut self, size: LogSize, bytes_max: u64) {
         self.log_hold = Some(LogHold { size, bytes_max });
     }
@@ -211,9 +204,7 @@ impl StateMachine {
         let current = self.snapshots.current().file();
         let sent = current.filter(SnapshotFile::is_being_sent);
         sent.zip(self.log_hold.as_ref())
-            .is_some_and(|(sent, log_hold)| {
-                log_hold.size.above(sent.name().last()).bytes < log_hold.bytes_max
-            })
+            .is_some_and(|(sent, log_hold)| log_hold.has_room_after(sent.name().last()))
     }
 
     /// Returns a reader for the table.
@@ -304,7 +295,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             }
             state
         };
-        self.snapshots.builder(state)
+        self.snapshots.builder(state, self.log_hold.clone())
     }
 
     async fn install_snapshot(
