@@ -483,6 +483,34 @@ fn transfer_does_not_pause_grants_for_a_slow_follower() {
 
 #[test]
 #[ignore = "slow: run scripts/test-faults"]
+fn former_leader_does_not_count_its_term_as_failover() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let mut former = cluster.leader();
+        // The second of these leaders has been a follower before.
+        for _ in 0..2 {
+            former = cluster.leader();
+            let operator = workers::client([former].into_iter());
+            cluster.run_client(async move { operator.transfer_leader(None).await.unwrap() });
+            cluster.run_idle_ms(1_000);
+        }
+
+        let metrics = format!("{}/metrics", url(former));
+        let request = Request::new(Method::GET, metrics.parse().unwrap());
+        let text = cluster.run_client(async {
+            let response = transport::send(request).await.unwrap();
+            response.text().await.unwrap()
+        });
+
+        let metric = "highwater_last_failover_duration_seconds ";
+        let seconds = text.lines().find_map(|line| line.strip_prefix(metric));
+        let failover = Duration::from_secs_f64(seconds.unwrap().parse().unwrap());
+        assert!(failover <= ELECTION_AND_GRANT, "{failover:?}");
+    });
+}
+
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
 fn transfer_to_a_lagging_follower_fails_without_pausing_grants() {
     run_seeded(|| {
         let mut cluster = Cluster::start(3, name);

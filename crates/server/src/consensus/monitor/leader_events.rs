@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use tokio::time::Instant;
+
 use super::Monitor;
 use crate::telemetry::audit::{self, Audit};
 use crate::telemetry::events::{Event, Events};
@@ -24,6 +26,7 @@ impl Monitor {
         let mut known = started_with.map(|last| *last.committed_leader_id());
         // The time since which there has been no leader.
         let mut leaderless = None;
+        let mut was_leader = false;
         let mut members = Members::new();
         loop {
             let (vote, members_now) = {
@@ -31,9 +34,15 @@ impl Monitor {
                 (now.vote, members_of(now.membership_config.membership()))
             };
             let leadership = vote.is_committed().then(|| *vote.leader_id());
-            if leadership.is_none() {
-                leaderless = leaderless.or_else(|| self.handle.last_append().at());
+            if leadership.is_none() && leaderless.is_none() {
+                // A leader receives no appends, so its last one is from before its own term.
+                leaderless = if was_leader {
+                    Some(Instant::now())
+                } else {
+                    self.handle.last_append().at()
+                };
             }
+            was_leader = leadership.is_some_and(|it| it.node_id == self.handle.node());
             if let Some(new) = leadership.filter(|new| known != Some(*new)) {
                 known = leadership;
                 let after = leaderless.take().map(|since| since.elapsed());
