@@ -183,7 +183,7 @@ mod tests {
         let page = include_str!("../../../../docs/operate/troubleshoot.md");
 
         for name in Source::ALL.iter().map(|source| source.name()) {
-            assert!(page.contains(&format!("\n| `{name}` | ")), "{name}");
+            assert!(page.contains(&format!(" | `{name}` | ")), "{name}");
         }
     }
 }
