@@ -81,7 +81,7 @@ snapshot_file | store::snapshot::current store::snapshot::file store::snapshot::
 watch         | store::directory_watch               | below error disk snapshot_file
 log           | store::log                           | below bytes error disk io_hook db snapshot_file
 health        | store::health store::probe           | below error disk io_hook db log
-snapshot      | store::snapshot                      | below bytes error snapshot_file log
+snapshot      | store::snapshot                      | below bytes error disk snapshot_file log
 state_machine | store::state_machine                 | below error snapshot_file log snapshot
 recovery      | store::recovery store::init          | below bytes error disk io_hook db snapshot_file log state_machine
 inspect       | store::inspect                       | below error disk io_hook db snapshot_file log recovery
