@@ -122,20 +122,25 @@ async fn cluster_forms_and_fails_over_while_dns_is_slow_or_down() {
 
     let [first, second, _third] = [1, 2, 3].map(|id| start(root, id));
     lease_photos(&[url(1)]).await;
+    let warning = "node 3: the DNS lookup of n1.test is slow, so this node uses the last known";
+    wait_for_status(warning, |it| it.contains(warning)).await;
+    zone.lock().unwrap().is_slow = false;
     wait_for_status("the cluster is healthy", |it| it.starts_with("healthy")).await;
 
     // Every name disappears, and the node that is most likely the leader crashes.
-    *zone.lock().unwrap() = Zone {
-        is_slow: false,
-        hosts: [None; 3],
-    };
+    zone.lock().unwrap().hosts = [None; 3];
     first.kill().await;
     lease_photos(&[url(2), url(3)]).await;
     let failure = "the DNS lookup of n1.test finds no address, and its last known address fails";
     wait_until(failure, async || second.log().contains(failure)).await;
 
+    // The missing name of a stopped node is no fault of DNS.
+    zone.lock().unwrap().hosts = [None, Some(2), Some(3)];
+    let stopped = "degraded: node 1 is unreachable\n";
+    wait_for_status(stopped, |it| it == stopped).await;
+
     // Node 1 returns at another address.
-    zone.lock().unwrap().hosts = [Some(4), Some(2), Some(3)];
+    zone.lock().unwrap().hosts[0] = Some(4);
     let _first = start(root, 1);
     lease_photos(&[url(4)]).await;
     wait_for_status("the cluster is healthy", |it| it.starts_with("healthy")).await;

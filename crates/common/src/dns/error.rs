@@ -30,9 +30,12 @@ pub enum LookupFault {
     /// A name server reports that the name has no address.
     #[error("finds no address")]
     NotFound,
-    /// The lookup has failed for this other reason.
+    /// The lookup has failed for this reason, such as an error of the name server.
     #[error("fails ({0})")]
     Failed(String),
+    /// The process could not start the lookup's thread.
+    #[error("cannot start its thread")]
+    NoThread,
     /// The lookup has not ended in time.
     #[error("is slow")]
     Slow,

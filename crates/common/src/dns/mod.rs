@@ -252,9 +252,8 @@ impl Resolver {
         if in_flight_since.is_none() {
             let name = name.to_owned();
             let lookup = Lookup { name, record };
-            if let Err(error) = (self.start)(lookup.clone()) {
-                let reason = format!("cannot start a thread: {error}");
-                lookup.finish(Err(LookupFault::Failed(reason)));
+            if (self.start)(lookup.clone()).is_err() {
+                lookup.finish(Err(LookupFault::NoThread));
             }
         }
         Ok(Request {
@@ -329,7 +328,7 @@ impl Record {
         let Some(latest) = &self.latest else {
             return self.is_overdue().then_some(LookupFault::Slow);
         };
-        if let Err(fault @ LookupFault::Failed(_)) = &latest.result {
+        if let Err(fault @ (LookupFault::Failed(_) | LookupFault::NoThread)) = &latest.result {
             return Some(fault.clone());
         }
         // A missing name may be normal, but a slow name server is not.

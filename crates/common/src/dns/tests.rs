@@ -216,7 +216,7 @@ async fn failure_to_start_a_thread_fails_only_that_lookup() {
     let dns = Fixture::with_old_address().await;
 
     dns.has_threads.store(false, Ordering::Relaxed);
-    let fault = LookupFault::Failed("cannot start a thread: no threads".to_owned());
+    let fault = LookupFault::NoThread;
     assert_eq!(dns.last_known().await, answer(&[1], Some(fault)));
 
     dns.has_threads.store(true, Ordering::Relaxed);

@@ -53,6 +53,8 @@ impl Consensus {
         tasks.spawn(Arc::clone(&self.cached).exclude_deposed_leaders());
         let this = self.clone();
         tasks.spawn(async move { this.transfer.transfer_when_unreachable().await });
+        let monitor = Arc::clone(&self.monitor);
+        tasks.spawn(async move { monitor.warn_about_dns().await });
     }
 
     /// Waits for a history conflict and records it in the data directory. The node keeps running,

@@ -31,6 +31,7 @@ pub(crate) enum Source {
     GrantLog,
     Threads,
     Inodes,
+    Dns,
 }
 
 impl Source {
@@ -42,6 +43,7 @@ impl Source {
         Self::GrantLog,
         Self::Threads,
         Self::Inodes,
+        Self::Dns,
     ];
 
     const fn name(self) -> &'static str {
@@ -53,6 +55,7 @@ impl Source {
             Self::GrantLog => "grant_log",
             Self::Threads => "threads",
             Self::Inodes => "inodes",
+            Self::Dns => "dns",
         }
     }
 }

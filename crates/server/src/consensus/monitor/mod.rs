@@ -9,6 +9,7 @@
 
 mod cluster_status;
 pub(super) mod divergence;
+mod dns_check;
 mod host_warnings;
 mod leader_events;
 mod peer_connections;
