@@ -1,4 +1,4 @@
-//! The public Rust API of releases 0.1.0 to 0.7.0. If this file stops compiling, so do programs
+//! The public Rust API of releases 0.1.0 to 0.8.0. If this file stops compiling, so do programs
 //! written against them.
 //!
 //! Add to it, but do not change or remove a line. A new variant of an enum or a new field of a
@@ -28,9 +28,9 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use highwater::chaos::{
-    ClaimedPort, ClusterSize, Connection, DiskAction, DiskFault, FaultyDisk, Flow, FlowFault,
-    HarnessError, Link, LocalCluster, Network, ProcessUse, Program, Progress, Proxy, RawAnswer,
-    Recorder, Worker, compile_faults, disk_use, monotonic_ns,
+    ClaimedPort, ClusterSize, Connection, ConnectionFault, DiskAction, DiskFault, FaultyDisk, Flow,
+    FlowFault, HarnessError, Link, LocalCluster, Network, ProcessUse, Program, Progress, Proxy,
+    RawAnswer, Recorder, Worker, compile_faults, disk_use, monotonic_ns,
 };
 use highwater::client::{
     BlockingSequence, BuildError, ChangeStatus, Changes, Client, ClientBuilder, ClientError,
@@ -854,4 +854,18 @@ functions! {
     ClientBuilder::reserve(ClientBuilder, Duration) -> ClientBuilder;
     SequenceBuilder::open_with_reserve(SequenceBuilder<'_>, Duration) -> Result<Sequence, ReserveError>;
     Sequence::remaining_time(&Sequence) -> Option<Duration>;
+}
+
+// Added in release 0.8.0
+
+traits! {
+    ConnectionFault: Copy, Debug, Display, Eq, Send, Sync;
+}
+
+// `ConnectionFault` is not exhaustive, so it may gain variants.
+const _: [ConnectionFault; 2] = [ConnectionFault::Drop, ConnectionFault::Reject];
+
+functions! {
+    Network::block(&Network, u64, u64, ConnectionFault) -> ();
+    Network::block_to(&Network, u64, ConnectionFault) -> ();
 }

@@ -61,16 +61,55 @@ KEYS = [
 ]
 SHARDS = ["shard", "scripted_shard"]
 
+# The shards of a second application. Its code calls `parcels_seq` by name, as Hibernate does.
+NATIVE_SHARDS = ["native1", "native2"]
+NATIVE_SCHEMA = """
+    GRANT CREATE ON SCHEMA public TO migrator;
+    SET ROLE migrator;
+    CREATE TABLE orders (id bigserial PRIMARY KEY);
+    CREATE TABLE items (id integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY);
+    CREATE TABLE parcels (id bigint PRIMARY KEY);
+    CREATE SEQUENCE parcels_seq INCREMENT 50;
+    GRANT SELECT, INSERT ON ALL TABLES IN SCHEMA public TO writers;
+    GRANT USAGE ON ALL SEQUENCES IN SCHEMA public TO writers;
+    RESET ROLE;
+"""
+PARCELS = "INSERT INTO parcels SELECT nextval('parcels_seq') FROM generate_series(1, 10)"
+# A native range belongs to the database that has this name in its record, and not to a copy of that database.
+IDENTITY = "SELECT system_identifier || ' ' || current_database() FROM pg_control_system()"
+
 
 def insert_rows(server: PostgresServer, database: str, tables: list[str]) -> None:
     inserts = "".join(f"INSERT INTO {table} SELECT FROM generate_series(1, 10);" for table in tables)
     server.psql(database, f"SET ROLE app; {inserts}")
 
 
-def write_shards(highwater: Highwater) -> None:
-    """Writes the dumps of two shards and of a detached copy, their roles, their keys and the directory of their node.
+def dump_native_shards(node: Cluster, server: PostgresServer) -> dict[str, str]:
+    """Returns the dumps of two shards with native ranges, and the identity of each. `orders` also has a former range."""
 
-    The buffers of each shard still have unused ids.
+    def insert_into_all_tables() -> None:
+        for shard in NATIVE_SHARDS:
+            insert_rows(server, shard, ["orders", "items"])
+            server.psql(shard, PARCELS)
+
+    for shard in NATIVE_SHARDS:
+        server.create(shard, NATIVE_SCHEMA)
+    insert_into_all_tables()
+    convert = f"postgres convert {' '.join(NATIVE_SHARDS)} --native --yes"
+    node.run(f"{convert} --prefix billing. --table orders --range 1000", convert)
+    insert_into_all_tables()
+    node.run(f"{convert} --table orders --range 50000", f"postgres check {' '.join(NATIVE_SHARDS)}")
+    insert_into_all_tables()
+
+    files = {f"{shard}.sql": server.dump(shard) for shard in NATIVE_SHARDS}
+    identities = {f"{shard}.sql": server.psql(shard, IDENTITY).strip() for shard in NATIVE_SHARDS}
+    return files | {"identities.json": json.dumps(identities, indent=1)}
+
+
+def write_shards(highwater: Highwater) -> None:
+    """Writes the dumps of four shards and of a detached copy, their roles, their keys and the directory of their node.
+
+    Two shards have buffers, which still have unused ids. The other two have native ranges.
     """
     node = Cluster(highwater)
     highwater.json("token generate --out admin.token")
@@ -104,5 +143,6 @@ def write_shards(highwater: Highwater) -> None:
         insert_rows(server, "detached", [key.table for key in KEYS])
         files["detached.sql"] = server.dump("detached")
         files["keys.json"] = json.dumps([key._asdict() for key in KEYS], indent=1)
+        files |= dump_native_shards(node, server)
     for name, text in files.items():
         (highwater.directory / name).write_text(text)

@@ -139,6 +139,14 @@ postgres convert shard --dry-run; postgres check shard --table photos --skip eve
 postgres discard shard; postgres discard shard --sequence ordered; postgres discard shard --sequence missing
 postgres check postgres; postgres detach shard --yes; postgres detach shard --force; postgres detach shard --force --yes
 """
+# Run in order against the databases `first` and `second`, which also have that schema.
+NATIVE_COMMANDS = """
+postgres convert first second --native --reserve 1m; postgres convert first second --native --join --prefix none. --yes
+postgres convert first second --native --prefix app. --range 1000 --yes; postgres check first second; postgres check first
+postgres convert first --forget missing --dry-run; postgres convert first second --table photos --reserve 1m --yes
+postgres uninstall first second --yes; postgres convert first second --native --yes; postgres uninstall first second
+postgres uninstall first second --yes; postgres convert first second --native --prefix app. --join --dry-run
+"""
 
 REQUESTS: list[tuple[str, str, Any]] = [
     ("PUT", "/v1/sequences/h", {"start": 1, "increment": 1, "max_value": 900, "cache": 0, "max_lease": 99}),
@@ -300,6 +308,14 @@ def error_codes(highwater: Highwater) -> Facts:
         yield from (f"cli error {error['code']}: exit {code}" for code in error["exits"])
 
 
+def planned_values(subject: str, sequences: list[dict[str, Any]]) -> Facts:
+    """Lists the words in the plan of `postgres convert` that a script can compare."""
+    for planned in sequences:
+        for name in ("action", "cluster_change", "mode"):
+            if isinstance(planned[name], str):
+                yield f"{subject}.{name} = {planned[name]}"
+
+
 def run_command(highwater: Highwater, command: str, **env: str) -> Facts:
     """Lists a command's exit code, its error code and the fields of its JSON output."""
     result = highwater.run(f"{command} --json", **env)
@@ -313,7 +329,7 @@ def run_command(highwater: Highwater, command: str, **env: str) -> Facts:
         output = json.loads(line)
         yield from fields(subject, output)
         if command.startswith("postgres convert"):
-            yield from (f"{subject}.sequences[].action = {planned['action']}" for planned in output["sequences"])
+            yield from planned_values(f"{subject}.sequences[]", output["sequences"])
 
 
 def requests(highwater: Highwater, server: str, url: str, cases: list[tuple[str, str, Any]]) -> Facts:
@@ -393,12 +409,13 @@ def shards(highwater: Highwater) -> Facts:
     listeners = "--listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --postgres-listen 127.0.0.1:0"
     serve = f"serve {listeners} --data-dir shards --admin-token-file shards.token --heartbeat-ms 500"
     with highwater.spawn(serve, "shards.log"), running_postgres() as server:
-        server.create("shard", SHARD_SCHEMA)
+        for database in ("shard", "first", "second"):
+            server.create(database, SHARD_SCHEMA)
         ready = json.loads(wait_until("the node listens", lambda: highwater.read("shards/ready.json")))
         url = f"http://{ready['api']}"
         highwater.wait_until_ready(url)
         node = {"HIGHWATER_URL": url, "HIGHWATER_TOKEN_FILE": "shards.token", "HIGHWATER_LISTENER": ready["postgres"]}
-        for command in items(SHARD_COMMANDS):
+        for command in items(SHARD_COMMANDS + NATIVE_COMMANDS):
             yield from run_command(highwater, command, **server.variables, **node, PGDATABASE="shard")
 
 

@@ -314,7 +314,7 @@ def main(binary: Path, output: Path) -> None:
         expected["reset"] = write_reset_cluster(Highwater(binary, directory / "in-place"), output / "reset.tar.xz")
         (directory / "shards").mkdir()
         write_shards(Highwater(binary, directory / "shards"))
-        write_archive(output / "shards.tar.xz", directory / "shards", "node", "admin.token", "*.sql", "keys.json")
+        write_archive(output / "shards.tar.xz", directory / "shards", "node", "admin.token", "*.sql", "*.json")
         (directory / "expected.json").write_text(json.dumps(expected, indent=1))
         write_archive(output / "counter-rows.tar.xz", directory, "rows")
         write_archive(output / "margins.tar.xz", directory, "margins", "counters.csv")

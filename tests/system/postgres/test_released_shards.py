@@ -23,6 +23,10 @@ from tools import ROOT, run
 API = "127.0.0.1:21001"
 ADDRESSES = ["--listen", API, "--peer-listen", "127.0.0.1:21101", "--postgres-listen", "127.0.0.1:21401"]
 SHARD_DUMPS = ["shard.sql", "scripted_shard.sql"]
+NATIVE_DUMPS = ["native1.sql", "native2.sql"]
+# The sequence and the increment of each table in those dumps. Its shared sequence is `billing.TABLE_id_seq`.
+NATIVE_KEYS = {"orders": ("orders_id_seq", 1), "items": ("items_id_seq", 1), "parcels": ("parcels_seq", 50)}
+ORDERS_RANGE_SIZE = 50_000
 STAND_IN = ROOT / "clients/postgres/stand_in.sql"
 CONFLICT = 4
 CHECK_FAILED = 10
@@ -92,8 +96,8 @@ class ReleasedShards(IdCase):
                     ids += [id for (id,) in app.execute(BATCH.replace("photos", table), [5])]
 
     @classmethod
-    def start_node(cls):
-        command = [*PROGRAM, "serve", "--data-dir", "node", "--admin-token-file", "admin.token", *ADDRESSES]
+    def start_node(cls, data_dir="node"):
+        command = [*PROGRAM, "serve", "--data-dir", data_dir, "--admin-token-file", "admin.token", *ADDRESSES]
         with (cls.files / "log").open("a") as log:
             cls.node = subprocess.Popen(command, cwd=cls.files, stdout=log, stderr=log)
 
@@ -372,8 +376,169 @@ class ReleasedShards(IdCase):
         self.assertLessEqual(stored.items(), {floor["sequence"]: int(floor["value"]) for floor in floors}.items())
 
 
+class RecordedShards(ReleasedShards):
+    """Adds the cases for the seals, records and native ranges that shards have since release 0.8.0."""
+
+    def restore_native_shards(self):
+        """Restores each dump as if in place, so that its database still owns its ranges."""
+        identities = json.loads((self.files / "identities.json").read_text())
+        shards = []
+        for dump in NATIVE_DUMPS:
+            shard = Database(self.server)
+            (server_id,) = shard.run("SELECT system_identifier FROM pg_control_system()", "postgres")
+            file = self.files / f"{shard.name}.sql"
+            file.write_text((self.files / dump).read_text().replace(identities[dump], f"{server_id} {shard.name}"))
+            shard.run_file(file)
+            shards.append(shard)
+        return shards
+
+    def replace_node(self, data_dir):
+        self.kill_node()
+        self.start_node(data_dir)
+        self.wait_for_node()
+
+    def sequences(self):
+        return {each["sequence"]: each for each in self.call("sequence", "list")["sequences"]}
+
+    def bounds(self, shard):
+        with shard.connect() as app:
+            rows = app.execute("SELECT sequencename, min_value, max_value FROM pg_sequences WHERE schemaname = 'public'")
+            return {sequence: (first, last) for sequence, first, last in rows}
+
+    def assert_native_keys_continue(self, shard):
+        """Checks that each sequence continues directly above the ids in its table."""
+        with shard.connect() as app:
+            for table, (sequence, increment) in NATIVE_KEYS.items():
+                highest = value(app, f"SELECT max(id) FROM {table}")
+                self.assertEqual(value(app, f"SELECT nextval('{sequence}')"), highest + increment, table)
+
+    def test_sealed_range_continues_after_the_upgrade(self):
+        """A seal is valid only in the running database, so the release's routines must write it here."""
+        shards = self.clone_shards()
+        ids = [shard.insert("photos") for shard in shards]
+
+        for upgrade in (self.keep, self.run_script, self.convert):
+            upgrade(*shards)
+            for shard, own in zip(shards, ids):
+                own += shard.insert("photos")
+
+        for own in ids:
+            self.assertEqual(own, list(range(own[0], own[0] + 4)))
+
+    def test_procedure_fills_the_reserves(self):
+        for name, shard in self.shards.items():
+            with self.subTest(name):
+                shard.run("CALL highwater.discard('logs_id_seq')", "postgres")
+
+                shard.run("CALL highwater.fill_reserves()")
+
+                self.assertGreaterEqual(shard.run("SELECT ids_left FROM highwater.reserves('logs_id_seq')")[0], 100_000)
+
+    def test_records_reveal_a_lost_default_and_an_altered_routine(self):
+        shards = self.clone_shards()
+        damages = [
+            "SET highwater.guard = off; ALTER TABLE albums ALTER id DROP DEFAULT",
+            "CREATE OR REPLACE PROCEDURE highwater.test_connection() LANGUAGE sql AS ''",
+        ]
+        for shard, damage in zip(shards, damages):
+            shard.run(damage, "postgres")
+            self.call("postgres", "check", shard, code=CHECK_FAILED)
+
+        self.convert(*shards)
+
+        self.call("postgres", "check", *shards)
+        self.assertGreater(shards[0].insert("albums")[0], self.released_marks["shared:albums"])
+
+    def test_records_give_buffered_keys_their_sequences_back(self):
+        shards = self.clone_shards()
+        kind = "SELECT attidentity FROM pg_attribute WHERE attrelid = 'events'::regclass AND attname = 'id'"
+
+        self.call("postgres", "convert", *shards, "--table", "events", "--native", "--range", 1_000, "--yes")
+
+        self.assertEqual([shard.run(kind) for shard in shards], [["a"], ["a"]])
+        ids = [shard.run("SELECT nextval('events_id_seq')")[0] for shard in shards]
+        self.assert_distinct(ids)
+        self.assertGreater(min(ids), self.released_marks["events_id_seq"])
+
+    def test_records_recover_a_lost_cluster_from_all_shards_only(self):
+        buffered = self.clone_shards()
+        native = self.restore_native_shards()
+        stored = {key["sequence"]: buffered[1].run(f"SELECT max(id) FROM {key['table']}")[0] for key in self.keys}
+        bounds = self.bounds(native[1])
+        stored |= {f"billing.{table}_id_seq": bounds[sequence][1] for table, (sequence, _) in NATIVE_KEYS.items()}
+        lost = self.sequences()
+        self.addCleanup(self.replace_node, "node")
+        self.replace_node("new-node")
+
+        for shards in (buffered, native):
+            self.call("postgres", "convert", shards[0], "--yes", code=CONFLICT)
+            plan = self.call("postgres", "convert", *shards, "--yes")
+            self.assertEqual({each["cluster_change"] for each in plan["sequences"]}, {"recreate"})
+            self.call("postgres", "check", *shards)
+
+        recovered = self.sequences()
+        self.assertCountEqual(recovered, stored)
+        for name, sequence in recovered.items():
+            self.assertGreaterEqual(int(sequence["high"]), stored[name], name)
+            for setting in ("start", "increment", "max_value", "max_lease"):
+                self.assertEqual(sequence[setting], lost[name][setting], f"{setting} of {name}")
+
+    def test_native_keys_keep_their_ranges(self):
+        for upgrade in (self.keep, self.run_script, self.convert):
+            with self.subTest(upgrade.__name__):
+                shards = self.restore_native_shards()
+                bounds = [self.bounds(shard) for shard in shards]
+
+                upgrade(*shards)
+
+                self.assertEqual([self.bounds(shard) for shard in shards], bounds)
+                report = self.call("postgres", "check", *shards)
+                self.assertEqual([shard["sequences"] for shard in report["shards"]], [len(NATIVE_KEYS)] * 2)
+                for shard in shards:
+                    self.assert_native_keys_continue(shard)
+
+    def test_copy_of_a_native_shard_gets_new_ranges_of_the_recorded_size(self):
+        shards = self.restore_native_shards()
+        bounds = [self.bounds(shard) for shard in shards]
+        copy = self.restore(NATIVE_DUMPS[0])
+        self.call("postgres", "check", copy, code=CHECK_FAILED)
+
+        self.convert(*shards, copy)
+
+        self.call("postgres", "check", *shards, copy)
+        renewed = self.bounds(copy)
+        for sequence, (first, _) in renewed.items():
+            self.assertGreater(first, max(each[sequence][1] for each in bounds), sequence)
+        first, last = renewed["orders_id_seq"]
+        self.assertAlmostEqual(last - first, ORDERS_RANGE_SIZE, delta=10)
+
+    def test_new_table_of_native_shards_is_native_and_has_their_prefix(self):
+        shards = self.restore_native_shards()
+        for shard in shards:
+            shard.run("CREATE TABLE refunds (id bigserial)", "migrator")
+
+        plan = self.call("postgres", "convert", *shards, "--yes")
+
+        changed = [(each["sequence"], each["mode"]) for each in plan["sequences"] if each["action"] != "none"]
+        self.assertEqual(changed, [("billing.refunds_id_seq", "native")])
+
+    def test_uninstall_leaves_the_native_ranges(self):
+        shards = self.restore_native_shards()
+
+        self.highwater("postgres", "uninstall", *shards, "--yes")
+
+        for shard in shards:
+            self.assertEqual(shard.run("SELECT to_regnamespace('highwater')"), [None])
+            self.assert_native_keys_continue(shard)
+
+
+def cases_for(archive):
+    release = archive.parent.name
+    cases = ReleasedShards if release == "0.7.0" else RecordedShards
+    return type(f"Release {release}", (cases,), {"ARCHIVE": archive})
+
+
 def load_tests(loader, _tests, _pattern):
     """Runs the cases once for each release."""
     archives = sorted((ROOT / "tests/compat").glob("*/shards.tar.xz"))
-    classes = [type(f"Release {archive.parent.name}", (ReleasedShards,), {"ARCHIVE": archive}) for archive in archives]
-    return loader.suiteClass(map(loader.loadTestsFromTestCase, classes))
+    return loader.suiteClass(loader.loadTestsFromTestCase(cases_for(archive)) for archive in archives)

@@ -1,7 +1,7 @@
 """Checks on a real PostgreSQL server that the SQL scripts stay compatible with those in tests/compat/VERSION/sql.
 
 Each case also runs with a release's own scripts, so it states only what that release did. The commands are those of
-the manuals of 0.6.0 and 0.7.0. Add to this file, but do not adapt a case to a new script.
+the manuals of 0.6.0 to 0.8.0. Add to this file, but do not adapt a case to a new script.
 """
 
 import shutil
@@ -18,7 +18,7 @@ from tools import ROOT
 RELEASES = sorted((ROOT / "tests/compat").glob("*/sql"))
 # The names that the manual documents. The other objects in the schema may change.
 PUBLIC_ROUTINES = ["next_id", "test_connection", "read_marks", "keep_tables", "switch_defaults", "drop_plan"]
-PUBLIC_ROUTINES += ["discard", "reserves", "inline_next_id", "repair_sequences"]
+PUBLIC_ROUTINES += ["discard", "reserves", "inline_next_id", "repair_sequences", "fill_reserves"]
 PUBLIC_RELATIONS = ["plan", "final_marks", "counters", "capped"]
 # The exit code of psql after an error in a script that sets ON_ERROR_STOP.
 SCRIPT_FAILED = 3
