@@ -1,9 +1,8 @@
 //! Judges a cluster's health from its status, for `cluster status`, `wait` and `top`.
 
-use highwater_common::health::{Failure, Voters};
+use highwater_common::health::{Failure, Members};
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, HostWarningBody, MemberBody, MemberDisk, MemberRole,
-    RestoreBody,
+    ClusterStatusBody, HostWarningBody, MemberBody, MemberDisk, MemberRole, RestoreBody,
 };
 use serde::Serialize;
 
@@ -64,10 +63,15 @@ pub(super) struct Health {
 }
 
 impl Health {
-    pub(super) fn of(cluster: &ClusterBody) -> Self {
-        let outage = outage(cluster);
-        let problem_of = |member| problem(member, &cluster.members);
-        let members: Vec<String> = cluster.members.iter().filter_map(problem_of).collect();
+    pub(super) fn of(status: &ClusterStatusBody) -> Self {
+        let outage = outage(status);
+        let problem_of = |member| problem(member, Members::of(status));
+        let members: Vec<String> = status
+            .cluster
+            .members
+            .iter()
+            .filter_map(problem_of)
+            .collect();
         let health = if outage.is_some() {
             State::Unavailable
         } else if members.is_empty() {
@@ -79,7 +83,7 @@ impl Health {
         Self {
             health,
             problems,
-            runbook: runbook(cluster),
+            runbook: runbook(status),
         }
     }
 
@@ -154,8 +158,8 @@ impl Health {
 }
 
 /// Returns the runbook for a cluster that has no leader or no quorum.
-pub(super) fn runbook(cluster: &ClusterBody) -> Option<&'static str> {
-    let applies = cluster.leader.is_none() || quorum_loss(&cluster.members).is_some();
+pub(super) fn runbook(status: &ClusterStatusBody) -> Option<&'static str> {
+    let applies = status.cluster.leader.is_none() || quorum_loss(Members::of(status)).is_some();
     applies.then_some(QUORUM_RUNBOOK)
 }
 
@@ -166,8 +170,8 @@ pub(super) fn with_runbook(text: &str, runbook: Option<&str>) -> String {
 
 /// Describes the loss of the quorum, if too few voters are available. A leader that has lost its
 /// quorum still reports itself as leader.
-pub(super) fn quorum_loss(members: &[MemberBody]) -> Option<String> {
-    let voters = Voters::of(members);
+pub(super) fn quorum_loss(members: Members<'_>) -> Option<String> {
+    let voters = members.voters();
     let count = voters.count();
     // A node that has not yet received the membership lists no voters.
     (count > 0 && !voters.has_quorum()).then(|| {
@@ -189,7 +193,7 @@ pub(super) enum Role {
 
 impl Role {
     /// Returns the role of `member`, which is one of `members`.
-    pub(super) fn of(member: &MemberBody, members: &[MemberBody]) -> Self {
+    pub(super) fn of(member: &MemberBody, members: Members<'_>) -> Self {
         match member.role {
             MemberRole::Leader if quorum_loss(members).is_some() => Self::LeaderWithoutQuorum,
             MemberRole::Leader => Self::Leader,
@@ -210,8 +214,9 @@ impl Role {
 }
 
 /// Returns the reason why the cluster cannot grant ids, if there is one.
-fn outage(cluster: &ClusterBody) -> Option<String> {
-    if let Some(loss) = quorum_loss(&cluster.members) {
+fn outage(status: &ClusterStatusBody) -> Option<String> {
+    let cluster = &status.cluster;
+    if let Some(loss) = quorum_loss(Members::of(status)) {
         return Some(loss);
     }
     if cluster.leader.is_none() {
@@ -224,9 +229,9 @@ fn outage(cluster: &ClusterBody) -> Option<String> {
     is_rejecting.then(|| "the leader rejects writes".to_owned())
 }
 
-fn problem(member: &MemberBody, members: &[MemberBody]) -> Option<String> {
+fn problem(member: &MemberBody, members: Members<'_>) -> Option<String> {
     let id = member.id;
-    match (Failure::of_member(member, members), member.lag) {
+    match (members.failure(member), member.lag) {
         (Some(Failure::CatchingUp), Some(lag)) => {
             Some(format!("node {id} is {lag} entries behind the leader"))
         }

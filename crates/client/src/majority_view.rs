@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use highwater_common::health::Voters;
+use highwater_common::health::Members;
 use highwater_common::wire::{MemberBody, MemberRole, ProblemFacts};
 use reqwest::Method;
 use serde::Deserialize;
@@ -43,7 +43,7 @@ enum Reach {
 
 impl View {
     fn reach(&self) -> Reach {
-        let voters = Voters::of(&self.members);
+        let voters = Members::listed(&self.members).voters();
         if voters.reachable() == voters.count() {
             return Reach::Complete;
         }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use highwater_common::health::{Failure, Voters};
+use highwater_common::health::Members;
 use highwater_common::wire::{ClusterBody, MemberBody, ProblemFacts};
 use reqwest::Method;
 use tokio::time::{Instant, sleep_until};
@@ -83,11 +83,12 @@ impl Client {
 
 /// Returns whether every member to which `url` may lead can complete a write.
 fn can_commit(url: &NodeUrl, members: &[MemberBody]) -> bool {
+    let listed = Members::listed(members);
     // A partitioned node responds, but it cannot reach the other voters.
-    if !Voters::of(members).has_quorum() {
+    if !listed.voters().has_quorum() {
         return false;
     }
-    let is_available = |member: &MemberBody| Failure::of_member(member, members).is_none();
+    let is_available = |member: &MemberBody| listed.failure(member).is_none();
     let has_url = |member: &&MemberBody| url.with_address(&member.api).as_ref() == Some(url);
     match members.iter().find(has_url) {
         Some(member) => is_available(member),

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use highwater_common::health::Failure;
+use highwater_common::health::Members;
 use highwater_common::wire::{
-    ClusterBody, MemberBody, MemberDisk, MemberRole, TransferBody, TransferredBody,
+    ClusterStatusBody, MemberBody, MemberDisk, MemberRole, TransferBody, TransferredBody,
 };
 use reqwest::Method;
 use tokio::time::Instant;
@@ -58,20 +58,18 @@ impl Client {
         let timeout = (self.deadline / 4).clamp(NODE_TIMEOUT_MIN, STATUS_TIMEOUT);
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
         let response = self.call(request.with_node_timeout(timeout)).await?;
-        let Some(ClusterBody {
-            leader: Some(_),
-            members,
-            ..
-        }) = response.peek_body()
-        else {
+        let status = response.peek_body::<ClusterStatusBody>();
+        let Some(status) = status.filter(|status| status.cluster.leader.is_some()) else {
             return Ok(None);
         };
+        let members = Members::of(&status);
+        let voters = members.voters();
         let is_eligible = |member: &&MemberBody| {
             member.role == MemberRole::Follower
                 && member.disk == Some(MemberDisk::Fit)
-                && Failure::of_member(member, &members).is_none()
+                && voters.can_lead(member.id)
         };
-        let eligible = members.iter().filter(is_eligible);
+        let eligible = members.list.iter().filter(is_eligible);
         let successor = eligible.min_by_key(|member| member.lag.unwrap_or(u64::MAX));
         Ok(successor.map(|member| member.id))
     }

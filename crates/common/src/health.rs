@@ -1,11 +1,15 @@
-//! The rule for whether a voter is available, which means that it counts toward a quorum.
+//! The rule for whether a voter is available, which means that it counts toward a quorum, and for
+//! which voters the cluster can lose.
 //!
 //! Nodes and the command line apply this rule to the same facts, so their decisions agree. A voter
-//! is available if it responds, its disk is not stalled and it has caught up with the leader. A
-//! response alone is not enough, because a node replies to heartbeats while its writes are pending.
-//! A voter with a full disk is available: it stops proposing writes, but still replicates them.
+//! is available if it responds, its disk is not stalled, it acknowledges entries and it has caught up
+//! with the leader. A response alone is not enough, because a node can reply to heartbeats while no
+//! entry reaches its disk. A voter with a full disk is available: it stops proposing writes, but
+//! still replicates them.
 
-use crate::wire::{MemberBody, MemberDisk, MemberRole};
+use crate::wire::{
+    ClusterStatusBody, MemberBody, MemberDisk, MemberRole, PeerConnectionFailureBody,
+};
 
 /// The maximum lag, in entries, of a member that has caught up. It is far above the lag of a busy
 /// or distant follower, and takes only a few round trips to replicate. A member with a higher lag
@@ -24,6 +28,8 @@ pub enum Lag {
     Entries(u64),
     /// The member lacks entries that the leader has purged, so it must install a snapshot.
     Snapshot,
+    /// The member has stopped acknowledging the entries that wait for it, however few they are.
+    Stalled,
 }
 
 impl Lag {
@@ -47,6 +53,8 @@ pub enum Failure {
     Unreachable,
     /// A write of the member has been pending for several seconds.
     StalledDisk,
+    /// The member responds, but has stopped acknowledging entries.
+    StalledReplication,
     /// A commit that needs the member would have to wait for earlier entries.
     CatchingUp,
 }
@@ -63,20 +71,9 @@ impl Failure {
         }
         match lag {
             Lag::Unmeasured | Lag::Entries(..=LAG_MAX) => None,
+            Lag::Stalled => Some(Self::StalledReplication),
             Lag::Unknown | Lag::Entries(_) | Lag::Snapshot => Some(Self::CatchingUp),
         }
-    }
-
-    /// Returns the failure of `member`, which is one of `members`.
-    pub fn of_member(member: &MemberBody, members: &[MemberBody]) -> Option<Self> {
-        // Without a leader, a node of release 0.1.0 reports neither field, so no failure is known.
-        let has_responded = member.reachable != Some(false);
-        let disk = has_responded.then(|| member.disk.unwrap_or(MemberDisk::Fit));
-        let leader = members.iter().find(|it| it.role == MemberRole::Leader);
-        let lag = leader.map_or(Lag::Unmeasured, |leader| {
-            Lag::behind_leader(member.lag, leader.log_entries)
-        });
-        Self::of(disk, lag)
     }
 
     /// Returns the words that follow "node N".
@@ -84,33 +81,108 @@ impl Failure {
         match self {
             Self::Unreachable => "is unreachable",
             Self::StalledDisk => "has a stalled disk",
+            Self::StalledReplication => "has stopped acknowledging log entries",
             Self::CatchingUp => "is catching up",
         }
     }
 }
 
-/// A set of voters, each with its id and its failure.
+/// The members in a node's response, with the faults between them.
+#[derive(Debug, Clone, Copy)]
+pub struct Members<'a> {
+    /// All members, including learners.
+    pub list: &'a [MemberBody],
+    stalled: &'a [u64],
+    failed_connections: &'a [PeerConnectionFailureBody],
+}
+
+impl<'a> Members<'a> {
+    /// Returns the members of a cluster's status.
+    pub fn of(status: &'a ClusterStatusBody) -> Self {
+        Self {
+            list: &status.cluster.members,
+            stalled: &status.stalled_members,
+            failed_connections: &status.peer_connection_failures,
+        }
+    }
+
+    /// Returns the members of a plain list, which shows only each member's own faults. Use
+    /// [`Members::of`] for a result that promises anything to an operator.
+    pub fn listed(list: &'a [MemberBody]) -> Self {
+        Self {
+            list,
+            stalled: &[],
+            failed_connections: &[],
+        }
+    }
+
+    /// Returns the failure of one of these members, or `None` if it is available.
+    pub fn failure(self, member: &MemberBody) -> Option<Failure> {
+        // Without a leader, a node of release 0.1.0 reports neither field, so no failure is known.
+        let has_responded = member.reachable != Some(false);
+        let disk = has_responded.then(|| member.disk.unwrap_or(MemberDisk::Fit));
+        let lag = match self.leader() {
+            None => Lag::Unmeasured,
+            Some(_) if self.stalled.contains(&member.id) => Lag::Stalled,
+            Some(leader) => Lag::behind_leader(member.lag, leader.log_entries),
+        };
+        Failure::of(disk, lag)
+    }
+
+    /// Returns the voters among these members.
+    pub fn voters(self) -> Voters {
+        let voters = self.list.iter().filter(|it| it.role != MemberRole::Learner);
+        let voters: Voters = voters.map(|it| (it.id, self.failure(it))).collect();
+        let failed = self.failed_connections.iter().flat_map(|failure| {
+            let sources = failure.unreachable_from.iter();
+            sources.map(|from| (*from, failure.node))
+        });
+        voters.with_connections(self.leader().map(|leader| leader.id), failed)
+    }
+
+    fn leader(self) -> Option<&'a MemberBody> {
+        self.list.iter().find(|it| it.role == MemberRole::Leader)
+    }
+}
+
+/// A set of voters, and the connections that fail between them.
 #[derive(Debug, Clone)]
-pub struct Voters(Vec<(u64, Option<Failure>)>);
+pub struct Voters {
+    /// Each voter's id and failure.
+    failures: Vec<(u64, Option<Failure>)>,
+    leader: Option<u64>,
+    /// The node that opens each failed connection, and its target.
+    failed_connections: Vec<(u64, u64)>,
+}
 
 impl FromIterator<(u64, Option<Failure>)> for Voters {
     fn from_iter<I: IntoIterator<Item = (u64, Option<Failure>)>>(voters: I) -> Self {
-        Self(voters.into_iter().collect())
+        Self {
+            failures: voters.into_iter().collect(),
+            leader: None,
+            failed_connections: Vec::new(),
+        }
     }
 }
 
 impl Voters {
-    /// Returns the voters among these members.
-    pub fn of(members: &[MemberBody]) -> Self {
-        let voters = members.iter().filter(|it| it.role != MemberRole::Learner);
-        voters
-            .map(|voter| (voter.id, Failure::of_member(voter, members)))
-            .collect()
+    /// Adds the leader, and the failed connections as pairs of their source and their target.
+    #[must_use]
+    pub fn with_connections(
+        self,
+        leader: Option<u64>,
+        failed: impl Iterator<Item = (u64, u64)>,
+    ) -> Self {
+        Self {
+            leader,
+            failed_connections: failed.collect(),
+            ..self
+        }
     }
 
     /// Returns the number of voters.
     pub fn count(&self) -> usize {
-        self.0.len()
+        self.failures.len()
     }
 
     /// Returns the number of voters that form a quorum.
@@ -125,13 +197,18 @@ impl Voters {
 
     /// Returns the ids of the available voters.
     pub fn available(&self) -> impl Iterator<Item = u64> {
-        let available = self.0.iter().filter(|(_, failure)| failure.is_none());
+        let available = self
+            .failures
+            .iter()
+            .filter(|(_, failure)| failure.is_none());
         available.map(|(id, _)| *id)
     }
 
     /// Returns the ids and failures of the unavailable voters.
     pub fn failed(&self) -> impl Iterator<Item = (u64, Failure)> {
-        self.0.iter().filter_map(|(id, it)| Some((*id, (*it)?)))
+        self.failures
+            .iter()
+            .filter_map(|(id, it)| Some((*id, (*it)?)))
     }
 
     /// Returns the ids of the voters with this failure.
@@ -140,20 +217,84 @@ impl Voters {
             .filter_map(move |(id, it)| (it == failure).then_some(id))
     }
 
-    /// Returns how many more voters can fail, or `None` if the quorum is lost.
-    pub fn spare(&self) -> Option<usize> {
-        self.available().count().checked_sub(self.quorum())
-    }
-
     /// Returns whether the available voters form a quorum.
     pub fn has_quorum(&self) -> bool {
-        self.spare().is_some()
+        self.available().count() >= self.quorum()
     }
+
+    /// Returns how many more voters can fail, whichever they are, or `None` if the quorum is lost.
+    pub fn spare(&self) -> Option<usize> {
+        let available: Vec<u64> = self.available().collect();
+        let most = available.len().checked_sub(self.quorum())?;
+        if self.failed_connections.is_empty() {
+            return Some(most);
+        }
+        let is_tolerated = |losses: &usize| {
+            let remainders = subsets(&available, available.len() - losses);
+            remainders.iter().all(|remaining| self.can_grant(remaining))
+        };
+        Some((1..=most).take_while(is_tolerated).count())
+    }
+
+    /// Returns whether the cluster keeps granting without this node.
+    pub fn can_lose(&self, node: u64) -> bool {
+        self.can_grant(&Vec::from_iter(self.available().filter(|id| *id != node)))
+    }
+
+    /// Returns whether this voter is available, and connected to a quorum of available voters.
+    pub fn can_lead(&self, node: u64) -> bool {
+        self.can_lead_among(node, &Vec::from_iter(self.available()))
+    }
+
+    fn can_lead_among(&self, node: u64, voters: &[u64]) -> bool {
+        let connected = voters
+            .iter()
+            .filter(|other| self.are_connected(node, **other));
+        voters.contains(&node) && connected.count() >= self.quorum()
+    }
+
+    /// Returns whether these available voters are sure to have a leader that commits.
+    fn can_grant(&self, voters: &[u64]) -> bool {
+        // The leader keeps its role while it is connected to a quorum.
+        if self
+            .leader
+            .is_some_and(|leader| self.can_lead_among(leader, voters))
+        {
+            return true;
+        }
+        // An election needs more. Any voter may have the longest log, and the others cannot win its
+        // vote, so all voters of a quorum must be connected to each other.
+        let quorums = subsets(voters, self.quorum());
+        let is_connected =
+            |quorum: &Vec<u64>| quorum.iter().all(|id| self.can_lead_among(*id, quorum));
+        quorums.iter().any(is_connected)
+    }
+
+    fn are_connected(&self, one: u64, other: u64) -> bool {
+        let failed = &self.failed_connections;
+        !failed.contains(&(one, other)) && !failed.contains(&(other, one))
+    }
+}
+
+/// Returns all subsets of this size.
+fn subsets(ids: &[u64], size: usize) -> Vec<Vec<u64>> {
+    if size == 0 {
+        return vec![Vec::new()];
+    }
+    let Some((first, rest)) = ids.split_first().filter(|_| size <= ids.len()) else {
+        return Vec::new();
+    };
+    let mut all = subsets(rest, size - 1);
+    for subset in &mut all {
+        subset.push(*first);
+    }
+    all.extend(subsets(rest, size));
+    all
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Failure::{CatchingUp, StalledDisk, Unreachable};
+    use super::Failure::{CatchingUp, StalledDisk, StalledReplication, Unreachable};
     use super::*;
     use crate::wire::MemberDisk::{Fit, Full, Stuck};
 
@@ -165,6 +306,8 @@ mod tests {
             (Some(Full), Lag::Entries(0), None),
             (None, Lag::Entries(0), Some(Unreachable)),
             (Some(Stuck), Lag::Entries(0), Some(StalledDisk)),
+            (Some(Stuck), Lag::Stalled, Some(StalledDisk)),
+            (Some(Fit), Lag::Stalled, Some(StalledReplication)),
             (Some(Fit), Lag::Entries(LAG_MAX + 1), Some(CatchingUp)),
             (
                 Some(Fit),
@@ -193,5 +336,29 @@ mod tests {
         assert_eq!(spare(&[None, None, Some(CatchingUp)]), Some(0));
         assert_eq!(spare(&[None, Some(StalledDisk), Some(Unreachable)]), None);
         assert_eq!(spare(&[]), None);
+    }
+
+    /// Returns this many available voters, of which node 1 leads.
+    fn connected_except(count: u64, failed: &[(u64, u64)]) -> Voters {
+        let voters: Voters = (1..=count).map(|id| (id, None)).collect();
+        voters.with_connections(Some(1), failed.iter().copied())
+    }
+
+    #[test]
+    fn loss_is_tolerated_only_if_a_connected_quorum_remains() {
+        for (count, failed, losable, spare) in [
+            (3, &[(2, 3)][..], &[2, 3][..], 0),
+            (3, &[(1, 2)], &[1, 2], 0),
+            (5, &[(4, 5)], &[1, 2, 3, 4, 5], 1),
+            // Without the leader, only node 2 reaches a quorum, and its log may be stale.
+            (5, &[(3, 4), (4, 5), (5, 3)], &[2, 3, 4, 5], 0),
+        ] {
+            let voters = connected_except(count, failed);
+
+            let found: Vec<u64> = (1..=count).filter(|id| voters.can_lose(*id)).collect();
+
+            assert_eq!(found, losable, "{failed:?}");
+            assert_eq!(voters.spare(), Some(spare), "{failed:?}");
+        }
     }
 }

@@ -163,7 +163,12 @@ pub(crate) struct Socket {
     pub(crate) writes: Box<dyn WriteStream>,
     /// The remote address.
     pub(crate) peer: SocketAddr,
+    /// The number of bytes that fill a TCP segment.
+    pub(crate) segment_bytes: usize,
 }
+
+/// The TCP segment size on Ethernet, which applies if a connection does not report its own.
+const ETHERNET_SEGMENT_BYTES: usize = 1_460;
 
 impl Socket {
     /// Creates a connection from its read and write halves.
@@ -175,6 +180,7 @@ impl Socket {
             reads: Box::new(reads),
             writes: Box::new(writes),
             peer,
+            segment_bytes: ETHERNET_SEGMENT_BYTES,
         }
     }
 
@@ -226,7 +232,12 @@ impl TryFrom<TcpStream> for Socket {
         // arrives too late.
         stream.set_nodelay(true)?;
         let peer = stream.peer_addr()?;
-        Ok(Self::new(stream.into_split(), peer))
+        let segment_bytes = socket2::SockRef::from(&stream).tcp_mss().ok();
+        let segment_bytes = segment_bytes.and_then(|bytes| usize::try_from(bytes).ok());
+        Ok(Self {
+            segment_bytes: segment_bytes.unwrap_or(ETHERNET_SEGMENT_BYTES),
+            ..Self::new(stream.into_split(), peer)
+        })
     }
 }
 

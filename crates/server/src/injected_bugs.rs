@@ -74,10 +74,12 @@ pub(crate) enum Bug {
     DeposedLeaderIgnored,
     /// A leader keeps its role although too few voters can connect to it.
     UnreachableLeaderKept,
+    /// A node that could not commit as the leader campaigns as early as any other.
+    UnfitCandidateFirst,
 }
 
 impl Bug {
-    pub(crate) const ALL: [Self; 29] = [
+    pub(crate) const ALL: [Self; 30] = [
         Self::RangeEnd,
         Self::ReplyBeforeCommit,
         Self::BatchRenumbered,
@@ -107,6 +109,7 @@ impl Bug {
         Self::DiskNotMeasured,
         Self::DeposedLeaderIgnored,
         Self::UnreachableLeaderKept,
+        Self::UnfitCandidateFirst,
     ];
 
     /// Returns the name that selects this bug in the environment variable.

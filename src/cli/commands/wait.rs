@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_client::{Client, ClientError, SetbackReason};
-use highwater_common::health::{Failure, Voters};
+use highwater_common::health::{Failure, Members, Voters};
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
@@ -84,16 +84,19 @@ impl Args {
             let timeout_error = match client.cluster_status().await {
                 Ok(status) => {
                     warning.observe(&status.cluster.cluster);
-                    let voters = Voters::of(&status.cluster.members);
+                    let voters = Members::of(&status).voters();
                     let readiness = Readiness::new(status.cluster.leader, voters);
-                    let Some(missing) = status.restore_wait.or(self.condition.missing(&readiness))
+                    let Some(missing) = status
+                        .restore_wait
+                        .clone()
+                        .or(self.condition.missing(&readiness))
                     else {
                         return Ok(readiness);
                     };
                     CliError::NotReady {
                         within,
                         missing,
-                        runbook: runbook(&status.cluster),
+                        runbook: runbook(&status),
                     }
                 }
                 Err(ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. }) => {
@@ -163,13 +166,21 @@ fn clause(voters: &Voters, failure: Failure) -> String {
         (1, _) => format!("; node {list} {}", failure.text()),
         (_, Failure::Unreachable) => format!("; nodes {list} are unreachable"),
         (_, Failure::StalledDisk) => format!("; nodes {list} have stalled disks"),
+        (_, Failure::StalledReplication) => {
+            format!("; nodes {list} have stopped acknowledging log entries")
+        }
         (_, Failure::CatchingUp) => format!("; nodes {list} are catching up"),
     }
 }
 
 /// Returns the clauses that name the voters that are reachable but unavailable.
 fn impaired_clauses(voters: &Voters) -> String {
-    clause(voters, Failure::StalledDisk) + &clause(voters, Failure::CatchingUp)
+    let failures = [
+        Failure::StalledDisk,
+        Failure::StalledReplication,
+        Failure::CatchingUp,
+    ];
+    failures.map(|failure| clause(voters, failure)).concat()
 }
 
 impl Readiness {

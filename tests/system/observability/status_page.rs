@@ -1,8 +1,8 @@
 //! Tests of the status page in a real browser, against a real cluster.
 
 use highwater::RangeCount;
-use highwater_common::health::{LAG_MAX, Voters};
-use highwater_common::wire::MemberBody;
+use highwater_common::health::{LAG_MAX, Members};
+use highwater_common::wire::ClusterStatusBody;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -210,6 +210,7 @@ async fn assert_page_counts_voters_as_the_node_does(page: &mut Page, url: &str) 
         ("lag", json!(10), 9),
         ("lag", json!(LAG_MAX), 2 * LAG_MAX),
         ("lag", json!(LAG_MAX + 1), 2 * LAG_MAX),
+        ("stalled_members", Value::Null, 9),
     ] {
         let mut body: Value = serde_json::from_str(&status.text).unwrap();
         for member in body["members"].as_array_mut().unwrap() {
@@ -219,12 +220,15 @@ async fn assert_page_counts_voters_as_the_node_does(page: &mut Page, url: &str) 
                 member[field] = value.clone();
             }
         }
-        let members: Vec<MemberBody> = serde_json::from_value(body["members"].clone()).unwrap();
+        if field == "stalled_members" {
+            body[field] = json!([1, 2, 3]);
+        }
+        let parsed: ClusterStatusBody = serde_json::from_value(body.clone()).unwrap();
 
         let script = format!("import('/page/summary.js').then(it => it.health({body})[1])");
         let is_lost = page.run(&script).await == "Quorum lost";
 
-        let has_quorum = Voters::of(&members).has_quorum();
+        let has_quorum = Members::of(&parsed).voters().has_quorum();
         assert_eq!(is_lost, !has_quorum, "{field}: {value}");
     }
 }

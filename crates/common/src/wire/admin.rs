@@ -26,12 +26,32 @@ pub struct ClusterStatusBody {
     /// The reachable members to which the responding node cannot open a new peer connection.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peer_tls_failures: Vec<PeerTlsFailureBody>,
-    /// The running members to which other members have been unable to connect for a few seconds.
+    /// The running members to which other members have been unable to connect, or to send
+    /// full-size packets, for a few seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub peer_connection_failures: Vec<PeerConnectionFailureBody>,
     /// The problems of the members' hosts, for each member that the responding node reaches.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub host_warnings: Vec<HostWarningBody>,
+    /// The ids of the members that respond, but have stopped acknowledging the log entries that wait
+    /// for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled_members: Vec<u64>,
+}
+
+#[cfg(feature = "test-util")]
+impl From<ClusterBody> for ClusterStatusBody {
+    fn from(cluster: ClusterBody) -> Self {
+        Self {
+            cluster,
+            restore: None,
+            restore_wait: None,
+            peer_tls_failures: Vec::new(),
+            peer_connection_failures: Vec::new(),
+            host_warnings: Vec::new(),
+            stalled_members: Vec::new(),
+        }
+    }
 }
 
 /// A problem of a member's host, such as a log volume that hangs. The member keeps running.

@@ -18,9 +18,9 @@ pub struct ClusterBody {
     pub term: u64,
     /// All members, ordered by id.
     pub members: Vec<MemberBody>,
-    /// The number of additional voters that can fail without losing the quorum. A voter that is
-    /// unreachable, has a stalled disk or is catching up counts as failed. Null if there is no
-    /// leader.
+    /// The number of additional voters that can fail and still leave a connected quorum. A voter that
+    /// is unreachable, has a stalled disk, has stopped acknowledging entries or is catching up counts
+    /// as failed. Null if there is no leader.
     pub tolerates_loss_of: Option<u64>,
     /// The active feature level, which determines the commands that the log may contain.
     pub feature_level: u32,

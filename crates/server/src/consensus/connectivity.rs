@@ -1,11 +1,11 @@
 //! The directions in which this node is connected to its peers.
 //!
-//! Two nodes have a connection in each direction, and a firewall can block one of them. A leader
-//! replicates over the connections that it opens, and its followers forward requests over those
-//! that they open. Two nodes are therefore *connected* only if both connections are open.
+//! Each node opens its own links to a peer, and a firewall can block one direction. A leader
+//! replicates over the links that it opens, and its followers forward requests over those that they
+//! open. Two nodes are therefore *connected* only if both directions are open.
 //!
-//! Invariant: these facts only choose a successor, decide readiness and explain errors. No election
-//! and no guarantee of safety depends on them.
+//! Invariant: these facts only choose a leader, decide readiness and explain errors. They can delay
+//! a candidate but never exclude one, and no guarantee of safety depends on them.
 
 use std::collections::BTreeSet;
 
@@ -16,23 +16,23 @@ use super::peer::messages::{Call, Connectivity, Reply};
 use crate::types::{Member, NodeId};
 
 impl RaftHandle {
-    /// Returns whether this node's own connections reach a quorum, so that it can win an election
-    /// and replicate.
+    /// Returns whether this node's own links reach a quorum, so that it can win an election and
+    /// replicate.
     pub(super) fn reaches_quorum(&self) -> bool {
-        self.forms_quorum_with(self.peers().reachable())
+        self.forms_quorum_with(self.peers().linked())
     }
 
     /// Returns whether this node is connected to a quorum, which could then serve requests with
     /// this node as the leader.
     pub(super) fn is_connected_to_quorum(&self) -> bool {
-        let mut connected = self.peers().reachable();
-        connected.retain(|id| self.peers().crashes().has_connection_from(*id));
+        let mut connected = self.peers().linked();
+        connected.retain(|id| self.peers().callers().contains(*id));
         self.forms_quorum_with(connected)
     }
 
     /// Returns whether the peers that this node reaches form a quorum without it.
     pub(super) fn reaches_quorum_of_others(&self) -> bool {
-        self.is_quorum(&self.peers().reachable())
+        self.is_quorum(&self.peers().linked())
     }
 
     fn forms_quorum_with(&self, mut nodes: BTreeSet<NodeId>) -> bool {
@@ -40,7 +40,8 @@ impl RaftHandle {
         self.is_quorum(&nodes)
     }
 
-    fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
+    /// Returns whether these nodes form a quorum of the current voters.
+    pub(super) fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
         is_quorum(nodes, self.membership().membership().get_joint_config())
     }
 
@@ -56,12 +57,26 @@ impl RaftHandle {
         down_for >= self.timing().election_max() && self.has_leader_contact()
     }
 
+    /// Describes the peers whose path loses full-size packets, if there are any.
+    pub(super) fn mtu_problem(&self) -> Option<String> {
+        let peers = self.peers().losing_large_packets();
+        let ids: Vec<String> = peers.iter().map(NodeId::to_string).collect();
+        let noun = match ids.len() {
+            0 => return None,
+            1 => "node",
+            _ => "nodes",
+        };
+        Some(format!(
+            "full-size packets to or from {noun} {} are lost; check the MTU along the path",
+            ids.join(", ")
+        ))
+    }
+
     /// Returns this node's report for its peers.
     pub(super) fn connectivity(&self) -> Connectivity {
-        let links = self.peers().reachability().into_iter();
         Connectivity {
             is_connected_to_quorum: self.is_connected_to_quorum(),
-            unreachable: (links.filter_map(|(id, is_up)| (!is_up).then_some(id))).collect(),
+            unreachable: self.peers().unlinked(),
         }
     }
 

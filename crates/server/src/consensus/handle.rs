@@ -24,6 +24,7 @@ use super::latency::LatencyTracker;
 use super::peer::latest_members::LatestMembers;
 use super::peer::messages::{Call, NodeStatus, Reply};
 use super::peer::pool::{CallError, Peers};
+use super::replication::ReplicationWatch;
 use crate::config::Timing;
 use crate::store::{Disk, DiskState, FormationRecord, StateMachine, TableReader};
 use crate::tasks::Tasks;
@@ -56,7 +57,9 @@ pub(crate) struct RaftHandle {
     disk: Disk,
     latency: LatencyTracker,
     metrics: Metrics,
-    last_append: LastAppend,
+    last_append: LastEvent,
+    last_stall: LastEvent,
+    replication_watch: ReplicationWatch,
     vote_seen: Mutex<VoteSeen>,
     reported_leader: Mutex<Option<ReportedLeader>>,
 }
@@ -101,7 +104,9 @@ impl RaftHandle {
             disk,
             latency: LatencyTracker::new(timing),
             metrics,
-            last_append: LastAppend::default(),
+            last_append: LastEvent::default(),
+            last_stall: LastEvent::default(),
+            replication_watch: ReplicationWatch::default(),
             vote_seen: Mutex::new(VoteSeen {
                 vote: None,
                 since: Instant::now(),
@@ -156,9 +161,20 @@ impl RaftHandle {
         &self.peers
     }
 
-    /// Returns the time of the last append that this node accepted.
-    pub(super) fn last_append(&self) -> &LastAppend {
+    /// Returns the time of the last append that this node accepted. Unlike openraft's known leader,
+    /// which never expires, it shows whether contact is recent.
+    pub(super) fn last_append(&self) -> &LastEvent {
         &self.last_append
+    }
+
+    /// Returns the time at which this node last gave way because it could not commit.
+    pub(super) fn last_stall(&self) -> &LastEvent {
+        &self.last_stall
+    }
+
+    /// Returns the observations from which this node judges replication.
+    pub(super) fn replication_watch(&self) -> &ReplicationWatch {
+        &self.replication_watch
     }
 
     /// Returns this node's vote from Raft's metrics, which may lag behind the Raft core.
@@ -302,8 +318,8 @@ impl RaftHandle {
     /// maximum election timeout, this node was acknowledged by a quorum as the leader or accepted
     /// an append as a follower.
     ///
-    /// It does not show that a quorum can write, because a follower acknowledges heartbeats while
-    /// its writes are pending. Nor does it show that a follower can connect to the leader.
+    /// It does not show that the leader commits, because a follower can acknowledge heartbeats and
+    /// no entries. Nor does it show that a follower can connect to the leader.
     /// `Monitor::has_working_leader` checks both.
     pub(crate) fn has_leader_contact(&self) -> bool {
         self.has_leader_contact_within(self.timing().election_max())
@@ -409,8 +425,7 @@ impl RaftHandle {
         });
     }
 
-    /// Keeps a connection open to every other member, so that the first call after an election does
-    /// not have to connect.
+    /// Keeps the links to every other member open, so that a leader change needs no new connection.
     pub(super) async fn maintain_peer_connections(self: Arc<Self>) {
         let mut changes = self.changes();
         loop {
@@ -460,13 +475,12 @@ fn watch_changes(raft: &Raft<TypeConfig, StateMachine>, tasks: &Tasks) -> Change
     changes
 }
 
-/// The time at which this node last accepted an append from a leader. Unlike openraft's known
-/// leader, which never expires, it shows whether contact is recent.
+/// The time at which an event last happened. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct LastAppend(Arc<Mutex<Option<Instant>>>);
+pub(super) struct LastEvent(Arc<Mutex<Option<Instant>>>);
 
-impl LastAppend {
-    /// Returns whether an append was accepted less than `limit` ago.
+impl LastEvent {
+    /// Returns whether the event happened less than `limit` ago.
     pub(super) fn within(&self, limit: Duration) -> bool {
         self.at().is_some_and(|last| last.elapsed() < limit)
     }

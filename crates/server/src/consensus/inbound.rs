@@ -29,11 +29,10 @@ use super::leadership::LeaderTransfer;
 use super::membership::MembershipManager;
 use super::monitor::Monitor;
 use super::peer::comparison::Comparer as _;
-use super::peer::crashes::InboundConnection;
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
 use super::peer::messages::{
-    BootInfo, Call, ClusterView, CommitPoint, Comparison, Connectivity, NodeStatus, PeerIdentity,
-    PeerRefusal, ReadIndexReply, Reply,
+    BootInfo, Call, ClusterView, CommitPoint, Comparison, Connectivity, LeaderReport, NodeStatus,
+    PeerIdentity, PeerRefusal, Purpose, ReadIndexReply, Reply,
 };
 use super::read::Reads;
 #[cfg(test)]
@@ -189,8 +188,10 @@ impl PeerService for Inbound {
         self.history.wait_for_conflict().await;
     }
 
-    fn register_connection(&self, peer: NodeId) -> Option<InboundConnection> {
-        Some(self.handle.peers().crashes().register_inbound(peer))
+    fn register_connection(&self, peer: NodeId, purpose: Purpose) -> impl Send + 'static {
+        let peers = self.handle.peers();
+        let caller = (purpose == Purpose::Calls).then(|| peers.callers().register(peer));
+        (peers.crashes().register_inbound(peer), caller)
     }
 
     async fn vote(
@@ -298,6 +299,10 @@ impl PeerService for Inbound {
 
     fn warnings(&self) -> Vec<Warning> {
         self.handle.metrics().warnings.current()
+    }
+
+    fn leader_report(&self) -> LeaderReport {
+        self.monitor.leader_report()
     }
 
     fn leader_priority(&self) -> u32 {

@@ -14,6 +14,7 @@
 //! | `latency`, `pipeline` | The measured latency; the number of rounds in flight that it allows |
 //! | `handle` | `RaftHandle`: Raft, the peers, the applied state and the known leader |
 //! | `connectivity` | The directions in which this node is connected to its peers |
+//! | `replication` | The members that acknowledge entries, and whether the leader commits |
 //! | `forward`, `retention` | Admin calls that only the leader serves; the limits of the log |
 //! | `bootstrap/`, `raft_config` | The first start of a cluster; openraft's configuration |
 //! | `read/` | `Reads`: leadership confirmation and linearizable reads |
@@ -60,6 +61,7 @@ mod pipeline;
 mod proposer;
 mod raft_config;
 mod read;
+mod replication;
 mod retention;
 mod tasks;
 #[cfg(test)]
@@ -84,6 +86,7 @@ pub(crate) use membership::MemberError;
 pub(crate) use membership::restore_gate::{Gate, RestoreQuorum, RestoreWait};
 pub(crate) use monitor::divergence::DivergenceError;
 pub(crate) use monitor::progress::Progress;
+pub(crate) use monitor::stalls::Stall;
 pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;

@@ -9,6 +9,7 @@ use crate::store::DataDir;
 use crate::tasks::Tasks;
 use crate::telemetry::audit::Audit;
 use crate::telemetry::events::Events;
+use crate::telemetry::warnings::Source;
 use crate::types::LogId;
 
 impl Consensus {
@@ -55,6 +56,10 @@ impl Consensus {
         tasks.spawn(async move { this.transfer.transfer_when_unreachable().await });
         let monitor = Arc::clone(&self.monitor);
         tasks.spawn(async move { monitor.warn_about_dns().await });
+        tasks.spawn(Arc::clone(&self.handle).watch_replication());
+        let handle = Arc::clone(&self.handle);
+        let warnings = handle.metrics().warnings.clone();
+        tasks.spawn(warnings.watch(Source::Mtu, move || handle.mtu_problem()));
     }
 
     /// Waits for a history conflict and records it in the data directory. The node keeps running,

@@ -9,7 +9,7 @@ use super::ServerError;
 use crate::frontend::net::connections::CONNECTIONS_MAX;
 
 /// The file descriptors reserved for everything except API connections: up to 192 inbound peer
-/// connections and handshakes, 4 connections to each of 8 peers, and the files of the store and its
+/// connections and handshakes, 5 connections to each of 15 peers, and the files of the store and its
 /// snapshots.
 const RESERVED_FILES: u64 = 512;
 /// The lowest connection limit at which a node is useful.

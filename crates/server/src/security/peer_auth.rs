@@ -109,6 +109,7 @@ impl PeerAuth {
             reads,
             writes,
             peer,
+            ..
         } = socket;
         let acceptor = TlsAcceptor::from(Arc::clone(&tls.server));
         let mut stream = acceptor.accept(join(reads, writes)).await?;
@@ -143,6 +144,7 @@ impl PeerAuth {
             reads,
             writes,
             peer,
+            ..
         } = socket;
         let name = match &tls.secrets {
             // With a secret, the server name is not verified.

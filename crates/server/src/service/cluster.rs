@@ -1,7 +1,7 @@
 //! Operations on the cluster as a whole: status, readiness, membership, leadership, backup and
 //! restore.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::error::unexpected_outcome;
 use super::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHandle, now_ms};
 use crate::batcher::SubmitError;
-use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, RestoreWait};
+use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, RestoreWait, Stall};
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps, Table};
 use crate::telemetry::metrics::Load;
@@ -36,8 +36,6 @@ pub(crate) struct ClusterStatus {
     pub(crate) view: ClusterView,
     /// The reachable members with which a new TLS handshake fails, and the reasons.
     pub(crate) tls_failures: BTreeMap<NodeId, String>,
-    /// The running members to which other members cannot connect, with those other members.
-    pub(crate) connection_failures: BTreeMap<NodeId, BTreeSet<NodeId>>,
     /// The problems of the members' hosts.
     pub(crate) host_warnings: BTreeMap<NodeId, Vec<Warning>>,
     pub(crate) restore_wait: Option<RestoreWait>,
@@ -55,8 +53,7 @@ pub(crate) enum NotReady {
     LeaderUnreachable,
     /// This node does not hear from the leader, which cannot connect to it.
     UnreachableFromLeader,
-    /// Stalled disks leave too few available voters for a quorum.
-    QuorumStalled,
+    Stalled(Stall),
     DiskFull,
     /// An `--auto-join` node is not a voter yet, or has not replaced its predecessor.
     Joining,
@@ -74,8 +71,8 @@ pub(crate) struct Admitted {
 }
 
 impl ServiceHandle {
-    /// Succeeds if a request sent now would reach a leader with a quorum and this node's disk is
-    /// healthy.
+    /// Succeeds if a request sent now would reach a leader that commits, and neither this node's disk
+    /// nor its log is stalled.
     ///
     /// Logs the result if it differs from the previous one. Readiness is evaluated on demand, so a
     /// change appears in the log at the next probe, login or health check.
@@ -110,8 +107,10 @@ impl ServiceHandle {
         if disk == DiskState::Stuck {
             return Err(NotReady::DiskStuck);
         }
-        if consensus.monitor.is_quorum_stalled() {
-            return Err(NotReady::QuorumStalled);
+        let stall = consensus.monitor.stall();
+        // The disks of the other voters can do the same.
+        if stall == Some(Stall::Disks) {
+            return Err(NotReady::Stalled(Stall::Disks));
         }
         if !consensus.has_leader_contact() {
             if consensus.monitor.is_unreachable_from_leader() {
@@ -121,6 +120,9 @@ impl ServiceHandle {
         }
         if consensus.is_leader_unreachable() {
             return Err(NotReady::LeaderUnreachable);
+        }
+        if let Some(stall) = stall {
+            return Err(NotReady::Stalled(stall));
         }
         if disk == DiskState::Full {
             return Err(NotReady::DiskFull);
@@ -161,7 +163,6 @@ impl ServiceHandle {
             level: service.consensus.tables().level(),
             view,
             tls_failures,
-            connection_failures: monitor.connection_failures(),
             host_warnings: monitor.host_warnings(),
             restore_wait: service.consensus.membership.restore_gate.check().err(),
         })

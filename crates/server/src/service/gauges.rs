@@ -99,7 +99,7 @@ fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
     );
     gauges.add_labeled(
         "peer_answers",
-        "1 if a peer responded within the election timeout and its disk is not stalled, otherwise 0",
+        "1 if a peer responded within the election timeout and neither its disk nor its replication is stalled, otherwise 0",
         peers().map(|(labels, peer)| (labels, peer.is_responsive.into())),
     );
 }

@@ -74,7 +74,7 @@ pub(crate) use self::reads::{Consistency, ListQuery, Page, SequenceStatus};
 pub(crate) use self::sequences::{Advance, Advanced, Alter, Created, DryRun};
 pub(crate) use self::spellings::{Choice, Creation, KeyType, Row, Spellings};
 pub(crate) use self::tokens::TokenUses;
-pub(crate) use crate::consensus::MemberChange;
+pub(crate) use crate::consensus::{MemberChange, Stall};
 
 use self::headroom::HeadroomMonitor;
 use self::key_shares::KeyShares;

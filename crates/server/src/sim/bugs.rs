@@ -51,7 +51,7 @@ const FOUND_BY_SEED: [(Bug, Option<u64>, &str); 20] = [
 /// seed detects the others. A seed has no time-based sequence, and too few workers to fill a queue.
 /// It also rarely produces two leaders within one round trip, or a very brief partition of the
 /// leader.
-const FOUND_BY_TEST: [(Bug, &str, &str); 16] = [
+const FOUND_BY_TEST: [(Bug, &str, &str); 17] = [
     (
         Bug::BatchRenumbered,
         "sim::pipelining::leader_crash_with_several_entries_in_flight_applies_each_lease_once",
@@ -86,6 +86,11 @@ const FOUND_BY_TEST: [(Bug, &str, &str); 16] = [
         Bug::UnreachableLeaderKept,
         "sim::unreachable::leader_that_a_majority_cannot_reach_gives_way",
         NO_GRANT,
+    ),
+    (
+        Bug::UnfitCandidateFirst,
+        "sim::large_packets::follower_with_the_longest_log_lets_a_connected_majority_go_first",
+        "I10: ",
     ),
     (
         Bug::SlowElectionInterrupted,

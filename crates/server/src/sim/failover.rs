@@ -103,6 +103,11 @@ impl Cluster {
         }
     }
 
+    /// Stops the clients' requests until the end of the next [`Self::run_idle_ms`].
+    pub(super) fn pause_clients(&self) {
+        self.clients.are_idle.set(true);
+    }
+
     /// Runs without requests from the clients, which takes a fraction of the CPU time.
     pub(super) fn run_idle_ms(&mut self, millis: u64) {
         self.clients.are_idle.set(true);
@@ -427,6 +432,26 @@ fn leader_survives_stalled_commits_if_no_other_majority_can_commit() {
 
             cluster.time_to_grants(1);
             assert_eq!(cluster.leadership(), (term, leader));
+        }
+    });
+}
+
+/// One entry can wait for two fsyncs, of which the first is too short to count as a stalled disk.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn leader_survives_slow_disks_on_all_nodes() {
+    run_seeded(|| {
+        for (nodes, fsync_ms) in [(3, 2_800), (3, 7_000), (5, 6_000)] {
+            let mut cluster = Cluster::start(nodes, name);
+            let leadership = cluster.leadership();
+
+            for id in 1..=nodes {
+                let database = &cluster.disk(id).database;
+                database.set_sync_time(Duration::from_millis(fsync_ms));
+            }
+            cluster.run_ms(3 * fsync_ms);
+
+            assert_eq!(cluster.leadership(), leadership, "{fsync_ms} ms");
         }
     });
 }

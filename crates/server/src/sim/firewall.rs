@@ -28,6 +28,8 @@ pub(super) enum Action {
     Reject,
     /// New connections stall, and open ones continue, as with a stateful firewall.
     DropNew,
+    /// A connection stalls at a write of more than this many bytes, as after an MTU mismatch.
+    DropLarge(usize),
 }
 
 /// A rule for the connections that the node `from` opens to the node `to`.
@@ -108,7 +110,7 @@ fn admit(stream: TcpStream) -> BoxFuture<'static, io::Result<Socket>> {
         let to = host(peer.ip());
         let path = Path::new(&from, &to);
         poll_fn(|context| match path.action(context) {
-            None => Poll::Ready(Ok(())),
+            None | Some(Action::DropLarge(_)) => Poll::Ready(Ok(())),
             Some(Action::Reject) => Poll::Ready(Err(io::ErrorKind::ConnectionRefused)),
             Some(Action::Drop | Action::DropNew) => Poll::Pending,
         })
@@ -152,7 +154,7 @@ impl Path {
 
     fn poll_open(&self, context: &Context<'_>) -> Poll<io::Result<()>> {
         match self.action(context) {
-            None | Some(Action::DropNew) => Poll::Ready(Ok(())),
+            None | Some(Action::DropNew | Action::DropLarge(_)) => Poll::Ready(Ok(())),
             Some(Action::Reject) => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
             Some(Action::Drop) => Poll::Pending,
         }
@@ -181,6 +183,11 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Filtered<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.1.poll_open(context))?;
+        if let Some(Action::DropLarge(limit)) = self.1.action(context)
+            && bytes.len() > limit
+        {
+            return Poll::Pending;
+        }
         Pin::new(&mut self.0).poll_write(context, bytes)
     }
 

@@ -21,6 +21,7 @@ mod failover;
 mod faults;
 mod firewall;
 mod invariants;
+mod large_packets;
 mod machine;
 mod minority;
 mod observer;

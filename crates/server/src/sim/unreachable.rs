@@ -27,12 +27,17 @@ fn block(sources: &[u64], to: u64, action: Action) {
     }
 }
 
-fn followers(cluster: &Cluster, nodes: u64) -> Vec<u64> {
+pub(super) fn followers(cluster: &Cluster, nodes: u64) -> Vec<u64> {
     (1..=nodes).filter(|id| *id != cluster.leader()).collect()
 }
 
 /// Sends a request to a node, and returns the status and the body of the response.
-fn request(cluster: &mut Cluster, node: u64, method: Method, path: &str) -> (u16, String) {
+pub(super) fn request(
+    cluster: &mut Cluster,
+    node: u64,
+    method: Method,
+    path: &str,
+) -> (u16, String) {
     let request = Request::new(method, format!("{}{path}", url(node)).parse().unwrap());
     cluster.run_client(async {
         let response = transport::send(request).await.unwrap();
@@ -163,6 +168,28 @@ fn follower_that_cannot_reach_the_leader_names_the_cause_and_keeps_the_leader() 
                 200
             );
             assert_eq!(cluster.leadership(), (term, leader));
+        }
+    });
+}
+
+/// A firewall whose connection table is full behaves in this way.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn leader_change_needs_no_new_connection() {
+    run_seeded(|| {
+        for nodes in [3, 5] {
+            let mut cluster = Cluster::start(nodes, name);
+            let (term, leader) = cluster.leadership();
+            let followers = followers(&cluster, nodes);
+            for to in 1..=nodes {
+                block(&followers, to, Action::DropNew);
+            }
+
+            cluster.board.record_stopped(leader);
+            cluster.kill(name(leader));
+
+            assert!(cluster.all_grant_within(&followers, RECONNECT_TIME));
+            assert_eq!(cluster.leadership().0, term + 1);
         }
     });
 }

@@ -32,6 +32,7 @@ pub(crate) enum Source {
     Threads,
     Inodes,
     Dns,
+    Mtu,
 }
 
 impl Source {
@@ -44,6 +45,7 @@ impl Source {
         Self::Threads,
         Self::Inodes,
         Self::Dns,
+        Self::Mtu,
     ];
 
     const fn name(self) -> &'static str {
@@ -56,6 +58,7 @@ impl Source {
             Self::Threads => "threads",
             Self::Inodes => "inodes",
             Self::Dns => "dns",
+            Self::Mtu => "mtu",
         }
     }
 }

@@ -1,8 +1,8 @@
 //! `highwater cluster status --can-stop N`: decides whether the cluster keeps a healthy quorum
 //! without node N, and whether the node could rejoin.
 
-use highwater_common::health::Voters;
-use highwater_common::wire::{ClusterBody, ClusterStatusBody, MemberDisk, MemberRole};
+use highwater_common::health::Members;
+use highwater_common::wire::{ClusterStatusBody, MemberDisk, MemberRole};
 use serde::Serialize;
 
 use crate::cli::error::Exit;
@@ -27,9 +27,13 @@ const LEARNER_WITHOUT_QUORUM: &str =
 
 impl CanStop {
     /// Decides whether `node` can be stopped. Returns `None` if it is not a member.
-    pub(super) fn of(node: u64, cluster: &ClusterBody) -> Option<Self> {
-        let member = cluster.members.iter().find(|member| member.id == node)?;
-        let (can_stop, reason) = evaluate(node, cluster);
+    pub(super) fn of(node: u64, status: &ClusterStatusBody) -> Option<Self> {
+        let member = status
+            .cluster
+            .members
+            .iter()
+            .find(|member| member.id == node)?;
+        let (can_stop, reason) = evaluate(node, status);
         let verdict = match (can_stop, member.role) {
             (true, _) => CAN_STOP,
             (false, MemberRole::Learner) => LEARNER_WITHOUT_QUORUM,
@@ -57,29 +61,6 @@ impl CanStop {
         self
     }
 
-    /// Rejects the stop unless a remaining voter is connected to a quorum of the remaining voters.
-    pub(super) fn with_connections(mut self, status: &ClusterStatusBody) -> Self {
-        let fails = |from: u64, to: u64| {
-            let mut failures = status.peer_connection_failures.iter();
-            failures.any(|failure| failure.node == to && failure.unreachable_from.contains(&from))
-        };
-        let voters = Voters::of(&status.cluster.members);
-        let remaining = || voters.available().filter(|id| *id != self.node);
-        let can_lead = |one| {
-            let connected = remaining().filter(|other| !fails(one, *other) && !fails(*other, one));
-            connected.count() >= voters.quorum()
-        };
-        if self.can_stop && !remaining().any(can_lead) {
-            self.can_stop = false;
-            self.verdict = CANNOT_STOP;
-            self.reason = format!(
-                "no connected quorum would remain; {}",
-                connection_problems(status).join("; ")
-            );
-        }
-        self
-    }
-
     pub(super) fn text(&self) -> String {
         format!("node {} {}: {}", self.node, self.verdict, self.reason)
     }
@@ -93,11 +74,12 @@ impl CanStop {
     }
 }
 
-fn evaluate(node: u64, cluster: &ClusterBody) -> (bool, String) {
+fn evaluate(node: u64, status: &ClusterStatusBody) -> (bool, String) {
+    let cluster = &status.cluster;
     if cluster.leader.is_none() {
-        return (false, Health::of(cluster).reason());
+        return (false, Health::of(status).reason());
     }
-    let voters = Voters::of(&cluster.members);
+    let voters = Members::of(status).voters();
     let count = voters.count();
     let needed = voters.quorum();
     let others: Vec<u64> = voters.available().filter(|id| *id != node).collect();
@@ -110,6 +92,13 @@ fn evaluate(node: u64, cluster: &ClusterBody) -> (bool, String) {
     if remaining < needed {
         return (false, reason);
     }
+    if !voters.can_lose(node) {
+        let problems = connection_problems(status).join("; ");
+        return (
+            false,
+            format!("no connected quorum would remain; {problems}"),
+        );
+    }
     // A voter with a full disk persists entries, but as the leader it would reject writes.
     let mut successors = cluster.members.iter().filter(|it| others.contains(&it.id));
     if successors.all(|member| member.disk == Some(MemberDisk::Full)) {
@@ -121,7 +110,7 @@ fn evaluate(node: u64, cluster: &ClusterBody) -> (bool, String) {
 #[cfg(test)]
 mod tests {
     use highwater_common::health::LAG_MAX;
-    use highwater_common::wire::{MemberBody, MemberRole, PeerConnectionFailureBody};
+    use highwater_common::wire::{ClusterBody, MemberBody, MemberRole, PeerConnectionFailureBody};
 
     use super::*;
 
@@ -135,8 +124,8 @@ mod tests {
     }
 
     /// Builds a cluster status with the given leader and members.
-    fn cluster(leader: Option<u64>, members: Vec<MemberBody>) -> ClusterBody {
-        ClusterBody {
+    fn cluster(leader: Option<u64>, members: Vec<MemberBody>) -> ClusterStatusBody {
+        ClusterStatusBody::from(ClusterBody {
             cluster: "c".to_owned(),
             epoch: 1,
             node: 1,
@@ -145,7 +134,7 @@ mod tests {
             members,
             tolerates_loss_of: None,
             feature_level: 1,
-        }
+        })
     }
 
     fn decide(node: u64, members: Vec<MemberBody>) -> (bool, String) {
@@ -201,6 +190,22 @@ mod tests {
     }
 
     #[test]
+    fn voter_that_acknowledges_no_entries_does_not_count_toward_quorum() {
+        let status = ClusterStatusBody {
+            stalled_members: vec![3],
+            ..cluster(Some(1), three([Some(0), Some(0), Some(1)]))
+        };
+
+        let decisions = [2, 3].map(|node| CanStop::of(node, &status).unwrap());
+
+        assert_eq!(
+            decisions[0].text(),
+            "node 2 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 has stopped acknowledging log entries"
+        );
+        assert!(decisions[1].can_stop);
+    }
+
+    #[test]
     fn last_voter_with_free_space_cannot_stop() {
         let mut members = three([Some(0); 3]);
         members[1].disk = Some(MemberDisk::Full);
@@ -222,21 +227,14 @@ mod tests {
     #[test]
     fn node_cannot_stop_if_the_remaining_voters_are_not_connected() {
         let status = ClusterStatusBody {
-            cluster: cluster(Some(1), three([Some(0); 3])),
-            restore: None,
-            restore_wait: None,
-            peer_tls_failures: Vec::new(),
-            host_warnings: Vec::new(),
             peer_connection_failures: vec![PeerConnectionFailureBody {
                 node: 3,
                 unreachable_from: vec![2],
             }],
+            ..cluster(Some(1), three([Some(0); 3]))
         };
 
-        let decisions = [1, 2, 3].map(|node| {
-            let decision = CanStop::of(node, &status.cluster).unwrap();
-            decision.with_connections(&status)
-        });
+        let decisions = [1, 2, 3].map(|node| CanStop::of(node, &status).unwrap());
 
         assert_eq!(
             decisions[0].text(),

@@ -5,8 +5,11 @@ mod can_stop;
 
 use clap::Subcommand;
 use highwater_client::ChangeStatus;
+use highwater_common::health::Members;
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ClusterBody, FinishedRestoreBody, MemberBody, RestoreBody};
+use highwater_common::wire::{
+    ClusterBody, ClusterStatusBody, FinishedRestoreBody, MemberBody, RestoreBody,
+};
 
 use self::can_stop::CanStop;
 use super::prepare;
@@ -120,7 +123,7 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             let status = block_on(connect.unpinned_client()?.cluster_status())??;
             let pin = connect.pin();
             pin.warn_of_mismatch(&status.cluster.cluster, output);
-            let health = Health::of(&status.cluster).with_restore_wait(&status);
+            let health = Health::of(&status).with_restore_wait(&status);
             let health = health.with_connections(&status).with_host_warnings(&status);
             if *check {
                 let health = health.with_restore(status.restore.as_ref());
@@ -130,12 +133,12 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             }
             let Some(node) = *can_stop else {
                 let restore = status.restore.as_ref().map(restore_text);
-                let text = text(&status.cluster, &health) + &restore.unwrap_or_default();
+                let text = text(&status, &health) + &restore.unwrap_or_default();
                 output.data(text, &status)?;
                 return Ok(Exit::Ok);
             };
-            let decision = CanStop::of(node, &status.cluster).ok_or(CliError::NoMember { node })?;
-            let decision = decision.with_tls(&status).with_connections(&status);
+            let decision = CanStop::of(node, &status).ok_or(CliError::NoMember { node })?;
+            let decision = decision.with_tls(&status);
             output.data(decision.text(), &decision)?;
             return Ok(decision.exit());
         }
@@ -214,7 +217,7 @@ fn finished_text(change: ChangeStatus, finished: &FinishedRestoreBody) -> String
     )
 }
 
-fn text(cluster: &ClusterBody, health: &Health) -> String {
+fn text(status: &ClusterStatusBody, health: &Health) -> String {
     let ClusterBody {
         cluster: id,
         epoch,
@@ -224,10 +227,10 @@ fn text(cluster: &ClusterBody, health: &Health) -> String {
         members,
         tolerates_loss_of,
         feature_level,
-    } = cluster;
+    } = &status.cluster;
     let leader = match leader {
         None => "no leader".to_owned(),
-        Some(_) if quorum_loss(members).is_some() => "no quorum".to_owned(),
+        Some(_) if quorum_loss(Members::of(status)).is_some() => "no quorum".to_owned(),
         Some(id) => format!("leader {id}"),
     };
     let mut text =
@@ -250,7 +253,7 @@ fn text(cluster: &ClusterBody, health: &Health) -> String {
             "node {id} runs with --insecure: any client that can reach it has full access\n"
         ));
     }
-    text.push_str(&members_table(members).to_string());
+    text.push_str(&members_table(Members::of(status)).to_string());
     text
 }
 
@@ -275,7 +278,7 @@ fn levels(in_use: u32, members: &[MemberBody]) -> Option<String> {
 }
 
 /// Formats the members as a table, one per row.
-pub(super) fn members_table(members: &[MemberBody]) -> Table {
+pub(super) fn members_table(members: Members<'_>) -> Table {
     let heading = [
         "ID",
         "ROLE",
@@ -287,13 +290,14 @@ pub(super) fn members_table(members: &[MemberBody]) -> Table {
         "VERSION",
     ];
     members
+        .list
         .iter()
         .fold(Table::new().row(heading), |table, member| {
             table.row(row(member, members))
         })
 }
 
-fn row(member: &MemberBody, members: &[MemberBody]) -> [String; 8] {
+fn row(member: &MemberBody, members: Members<'_>) -> [String; 8] {
     let reachable = member
         .reachable
         .map(|reachable| if reachable { "yes" } else { "no" });
@@ -331,8 +335,10 @@ mod tests {
             feature_level: 1,
         };
 
+        let status = cluster.into();
+
         assert_eq!(
-            text(&cluster, &Health::of(&cluster)),
+            text(&status, &Health::of(&status)),
             "cluster c, epoch 1, no leader, term 3, reported by node 2\n\
              unavailable: the cluster has no leader; see docs/operate/alerts.md#highwaternoleader\n\
              feature level 1 in use; node 1 has not reported a level\n\

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use highwater_client::{ChangeStatus, Client, ClientError, MemberChange, SetbackReason};
-use highwater_common::health::Failure;
+use highwater_common::health::Members;
 use highwater_common::wire::{MemberRole, MembersBody, Problem, ProblemCode};
 use highwater_server::types::Address;
 use serde::Serialize;
@@ -220,7 +220,7 @@ impl MemberClient<'_> {
         match verb {
             MemberCommand::List { .. } => {
                 let members = self.retry(async || members().list().await).await?;
-                let table = members_table(&members);
+                let table = members_table(Members::listed(&members));
                 self.output.data(table, &MembersBody { members })
             }
             MemberCommand::Add { node, .. } => {
@@ -385,11 +385,11 @@ impl MemberClient<'_> {
             return;
         }
         // The error is still correct without the failures.
-        let Ok(members) = self.client.members().list().await else {
+        let Ok(status) = self.client.cluster_status().await else {
             return;
         };
-        for member in &members {
-            if let Some(failure) = Failure::of_member(member, &members) {
+        for member in &status.cluster.members {
+            if let Some(failure) = Members::of(&status).failure(member) {
                 let clause = format!("; node {} {}", member.id, failure.text());
                 problem.detail.push_str(&clause);
             }

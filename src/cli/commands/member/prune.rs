@@ -1,6 +1,6 @@
 //! `highwater member prune`: removes the members that are not in a list of peer addresses.
 
-use highwater_common::health::Failure;
+use highwater_common::health::Members;
 use highwater_common::wire::{MemberBody, MemberRole};
 use highwater_server::types::Address;
 use serde_json::json;
@@ -59,7 +59,7 @@ fn count_voters(members: &[MemberBody]) -> usize {
 /// Returns a member's sort key. Removing unavailable members first keeps the quorum, and removing
 /// the leader last needs only one leadership transfer.
 fn removal_order(member: &MemberBody, members: &[MemberBody]) -> impl Ord + use<> {
-    let is_available = Failure::of_member(member, members).is_none();
+    let is_available = Members::listed(members).failure(member).is_none();
     (is_available, member.role == MemberRole::Leader)
 }
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use highwater_common::exhaustion::Outlook;
-use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, SequenceStatusBody};
+use highwater_common::health::Members;
+use highwater_common::wire::{ClusterStatusBody, MemberBody, MemberDisk, SequenceStatusBody};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -59,15 +60,15 @@ pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, colours: Colour
         return;
     };
     let mut summary = Vec::from(summary::lines(sample, dashboard, colours));
-    if let Some(pinned) = dashboard.pin.mismatch(&sample.cluster.cluster) {
+    if let Some(pinned) = dashboard.pin.mismatch(&sample.status.cluster.cluster) {
         let text = format!(" This is not the pinned cluster, {pinned}.");
         summary.insert(1, Line::styled(text, colours.alarm()));
     }
-    for warning in sample.host_warnings.iter().take(WARNINGS_MAX) {
+    for warning in sample.status.host_warnings.iter().take(WARNINGS_MAX) {
         let text = format!(" Warning: {}", host_problem(warning));
         summary.push(Line::styled(text, colours.style(Color::Yellow)));
     }
-    let members = sample.cluster.members.len() + TABLE_HEADER_LINES;
+    let members = sample.status.cluster.members.len() + TABLE_HEADER_LINES;
     let sequences = sample.sequences.len() + TABLE_HEADER_LINES;
     // The border of the events and the key help take one line each.
     let taken = summary.len() + members + sequences + CHART_LINES + 2;
@@ -83,7 +84,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, colours: Colour
     ];
     let [top, members, sequences, charts, events, bottom] = Layout::vertical(heights).areas(area);
     frame.render_widget(fit::paragraph(summary, area.width), top);
-    draw_members(frame, members, &sample.cluster, dashboard, colours);
+    draw_members(frame, members, &sample.status, dashboard, colours);
     draw_sequences(frame, sequences, &sample.sequences, colours);
     draw_charts(frame, charts, &dashboard.loads);
     let lines = dashboard
@@ -111,10 +112,11 @@ fn draw_section(
 fn draw_members(
     frame: &mut Frame<'_>,
     area: Rect,
-    cluster: &ClusterBody,
+    status: &ClusterStatusBody,
     dashboard: &Dashboard,
     colours: Colours,
 ) {
+    let cluster = &status.cluster;
     let ms = |ms: Option<f64>| or_dash(ms.map(|ms| format!("{ms:.1} ms")));
     let row = |member: &MemberBody| {
         let id = format!(" {}", member.id);
@@ -122,7 +124,7 @@ fn draw_members(
             let cells = [&id, "unknown", "-", "-", "-", "-", "-", &member.api];
             return (cells.map(str::to_owned), Style::new());
         }
-        let (role, style) = role(member, &cluster.members, colours);
+        let (role, style) = role(member, Members::of(status), colours);
         let cells = [
             id,
             role.to_owned(),
@@ -146,7 +148,7 @@ fn draw_members(
     draw_section(frame, area, &title, lines);
 }
 
-fn role(member: &MemberBody, members: &[MemberBody], colours: Colours) -> (&'static str, Style) {
+fn role(member: &MemberBody, members: Members<'_>, colours: Colours) -> (&'static str, Style) {
     // Unlike `status`, this table has no column for reachability.
     if member.reachable == Some(false) {
         return ("unreachable", colours.style(Color::Red));

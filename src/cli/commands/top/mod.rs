@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::exhaustion::Outlook;
-use highwater_common::health::{Failure, Voters};
+use highwater_common::health::{Failure, Members};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ClusterBody, HostWarningBody, ProblemCode, SequenceStatusBody};
+use highwater_common::wire::{ClusterStatusBody, ProblemCode, SequenceStatusBody};
 use highwater_harness::interrupted;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde::Serialize;
@@ -82,9 +82,8 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 /// The state of the cluster at one refresh.
 #[derive(Debug, Clone, Serialize)]
 struct Sample {
-    cluster: ClusterBody,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    host_warnings: Vec<HostWarningBody>,
+    #[serde(rename = "cluster")]
+    status: ClusterStatusBody,
     /// Closest to exhaustion first.
     sequences: Vec<SequenceStatusBody>,
 }
@@ -117,7 +116,7 @@ impl Poller {
         };
         let (status, mut listed) =
             tokio::try_join!(self.client.cluster_status(), reads.list_statuses(&page))?;
-        if is_responder_left_behind(&status.cluster) {
+        if is_responder_left_behind(&status) {
             // That node rejects this read, which moves the client to another one.
             let reads = self.client.reads(Consistency::Linearizable);
             let current = timeout(CURRENT_LIST_TIMEOUT, reads.list_statuses(&page)).await;
@@ -131,8 +130,7 @@ impl Poller {
         }
         known.extend(listed.sequences);
         Ok(Sample {
-            cluster: status.cluster,
-            host_warnings: status.host_warnings,
+            status,
             sequences: sort_by_exhaustion(known.into_iter()),
         })
     }
@@ -166,11 +164,12 @@ impl Poller {
 }
 
 /// Returns whether the responding node has a stalled disk while the other nodes keep granting.
-fn is_responder_left_behind(cluster: &ClusterBody) -> bool {
-    let members = &cluster.members;
-    let responder = members.iter().find(|member| member.id == cluster.node);
-    let failure = responder.and_then(|member| Failure::of_member(member, members));
-    let is_granting = cluster.leader.is_some() && Voters::of(members).has_quorum();
+fn is_responder_left_behind(status: &ClusterStatusBody) -> bool {
+    let cluster = &status.cluster;
+    let members = Members::of(status);
+    let responder = members.list.iter().find(|member| member.id == cluster.node);
+    let failure = responder.and_then(|member| members.failure(member));
+    let is_granting = cluster.leader.is_some() && members.voters().has_quorum();
     failure == Some(Failure::StalledDisk) && is_granting
 }
 
@@ -210,7 +209,7 @@ impl Args {
         loop {
             let next = Instant::now() + self.interval;
             let sample = poller.sample().await?;
-            warning.observe(&sample.cluster.cluster);
+            warning.observe(&sample.status.cluster.cluster);
             if output.line(&sample)? == PipeState::Closed {
                 return Ok(());
             }
@@ -270,7 +269,7 @@ struct Load {
 
 impl Dashboard {
     fn add(&mut self, sample: Sample) {
-        let members = || sample.cluster.members.iter();
+        let members = || sample.status.cluster.members.iter();
         let rates = members().filter_map(|member| member.grants_per_second);
         let p99 =
             members().filter_map(|member| Duration::try_from_secs_f64(member.p99_ms? / 1e3).ok());

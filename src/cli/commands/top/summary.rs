@@ -1,8 +1,8 @@
 //! The summary at the top of `highwater top`: leader, quorum, next exhaustion and disk health.
 
 use highwater_common::exhaustion::{HORIZON_SECONDS, Outlook};
-use highwater_common::health::Voters;
-use highwater_common::wire::{ClusterBody, MemberDisk, SequenceStatusBody};
+use highwater_common::health::Members;
+use highwater_common::wire::{ClusterBody, ClusterStatusBody, MemberDisk, SequenceStatusBody};
 use ratatui::style::{Color, Modifier};
 use ratatui::text::{Line, Span};
 
@@ -21,7 +21,7 @@ pub(super) fn lines(
     dashboard: &Dashboard,
     colours: Colours,
 ) -> [Line<'static>; 5] {
-    let cluster = &sample.cluster;
+    let cluster = &sample.status.cluster;
     let title = Line::from(vec![
         Span::styled(" highwater top  ", Modifier::BOLD),
         Span::raw(format!(
@@ -37,7 +37,7 @@ pub(super) fn lines(
         return [title, stale, part(), part(), part()];
     }
     let exhaustion = exhaustion_line(&sample.sequences, colours);
-    let [leader, quorum] = quorum_lines(cluster, colours);
+    let [leader, quorum] = quorum_lines(&sample.status, colours);
     [
         title,
         leader,
@@ -48,8 +48,9 @@ pub(super) fn lines(
 }
 
 /// Returns the lines that name the leader and show how many more nodes can fail.
-fn quorum_lines(cluster: &ClusterBody, colours: Colours) -> [Line<'static>; 2] {
-    let voters = Voters::of(&cluster.members);
+fn quorum_lines(status: &ClusterStatusBody, colours: Colours) -> [Line<'static>; 2] {
+    let cluster = &status.cluster;
+    let voters = Members::of(status).voters();
     let count = voters.count();
     let available = voters.available().count();
     let quorum = voters.quorum();

@@ -1,4 +1,6 @@
-use highwater_common::wire::{MemberBody, MemberDisk, MemberRole, Number, SequenceBody};
+use highwater_common::wire::{
+    ClusterBody, HostWarningBody, MemberBody, MemberDisk, MemberRole, Number, SequenceBody,
+};
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
@@ -39,7 +41,7 @@ fn sequence(name: &str, used_ratio: f64) -> SequenceBody {
 
 fn sample() -> Sample {
     Sample {
-        cluster: ClusterBody {
+        status: ClusterBody {
             cluster: "8c1f7e2a".to_owned(),
             epoch: 1,
             node: 1,
@@ -52,8 +54,8 @@ fn sample() -> Sample {
             ],
             tolerates_loss_of: Some(1),
             feature_level: 1,
-        },
-        host_warnings: Vec::new(),
+        }
+        .into(),
         sequences: vec![
             SequenceBody {
                 exhausted_in_seconds: Some(500_000),
@@ -100,7 +102,7 @@ fn shows_that_the_cluster_is_not_the_pinned_one() {
 #[test]
 fn shows_host_warnings() {
     let mut sample = sample();
-    sample.host_warnings.push(HostWarningBody {
+    sample.status.host_warnings.push(HostWarningBody {
         node: 3,
         source: "credentials".to_owned(),
         message: "a file does not respond".to_owned(),
@@ -147,7 +149,7 @@ fn collapse_spaces(line: &str) -> String {
 #[test]
 fn problems_are_described_in_text() {
     let mut sample = sample();
-    let cluster = &mut sample.cluster;
+    let cluster = &mut sample.status.cluster;
     cluster.tolerates_loss_of = Some(0);
     cluster.members[2].reachable = Some(false);
     cluster.members[0].disk = Some(MemberDisk::Full);
@@ -171,7 +173,7 @@ fn problems_are_described_in_text() {
 fn stalled_disk_reduces_the_fault_tolerance() {
     let mut dashboard = Dashboard::default();
     let mut sample = sample();
-    sample.cluster.members[0].disk = Some(MemberDisk::Stuck);
+    sample.status.cluster.members[0].disk = Some(MemberDisk::Stuck);
     dashboard.add(sample);
 
     let shown = shown(&dashboard);
@@ -188,9 +190,9 @@ fn lost_quorum_is_reported_with_or_without_a_leader() {
     for leader in [Some(2), None] {
         let mut dashboard = Dashboard::default();
         let mut sample = sample();
-        sample.cluster.leader = leader;
+        sample.status.cluster.leader = leader;
         for at in [0, 2] {
-            sample.cluster.members[at].reachable = Some(false);
+            sample.status.cluster.members[at].reachable = Some(false);
         }
         dashboard.add(sample);
 
@@ -212,9 +214,9 @@ fn roles_are_those_that_status_prints() {
     ];
     for (fault, role) in faults {
         let mut sample = sample();
-        fault(&mut sample.cluster.members[0]);
-        fault(&mut sample.cluster.members[2]);
-        let status = members_table(&sample.cluster.members).to_string();
+        fault(&mut sample.status.cluster.members[0]);
+        fault(&mut sample.status.cluster.members[2]);
+        let status = members_table(Members::of(&sample.status)).to_string();
         let mut dashboard = Dashboard::default();
         dashboard.add(sample);
 
@@ -246,11 +248,11 @@ fn failed_refresh_does_not_show_old_health() {
 fn numbers_are_never_cut_at_any_width() {
     let mut dashboard = Dashboard::default();
     let mut sample = sample();
-    sample.cluster.term = 123_456_789;
-    sample.cluster.members[0].id = 4_000_000_001;
-    sample.cluster.members[0].lag = Some(987_654_321);
-    sample.cluster.members[0].p99_ms = Some(54_321.5);
-    sample.cluster.members[1].grants_per_second = Some(1_234_567_890);
+    sample.status.cluster.term = 123_456_789;
+    sample.status.cluster.members[0].id = 4_000_000_001;
+    sample.status.cluster.members[0].lag = Some(987_654_321);
+    sample.status.cluster.members[0].p99_ms = Some(54_321.5);
+    sample.status.cluster.members[1].grants_per_second = Some(1_234_567_890);
     sample.sequences[0] = SequenceBody {
         high: Some(Number::from(9_223_372_036_854_775_811)),
         remaining: Number::from(9_223_372_036_854_775_804),
@@ -308,7 +310,7 @@ fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
 fn slow_disk_is_flagged() {
     let mut dashboard = Dashboard::default();
     let mut sample = sample();
-    sample.cluster.members[1].sync_ms = Some(100.0);
+    sample.status.cluster.members[1].sync_ms = Some(100.0);
     dashboard.add(sample);
 
     let lines: Vec<String> = shown(&dashboard).lines().map(collapse_spaces).collect();
@@ -322,7 +324,7 @@ fn charts_have_one_column_per_sample() {
     let mut dashboard = Dashboard::default();
     for rate in std::iter::repeat_n(0, LOADS_MAX).chain([100, 400]) {
         let mut sample = sample();
-        for member in &mut sample.cluster.members {
+        for member in &mut sample.status.cluster.members {
             member.grants_per_second = Some(rate);
         }
         dashboard.add(sample);

@@ -11,7 +11,6 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::LeaderTransfer;
-use super::successor::check_disk;
 use crate::consensus::handle::Leader;
 use crate::consensus::peer::messages::{Call, Capability, Reply};
 use crate::types::{LogId, Member, NodeId};
@@ -30,10 +29,10 @@ impl LeaderTransfer {
         self.priority.load(Ordering::Relaxed)
     }
 
-    /// Returns the priority to report to the leader. It is 0 unless this node is connected to a
-    /// quorum, because it could not win the election or would have to give way again.
+    /// Returns the priority to report to the leader. It is 0 unless this node is fit to lead and
+    /// connected to a quorum, because it could not win the election or would have to give way again.
     pub(crate) fn reported_priority(&self) -> u32 {
-        if self.handle.is_connected_to_quorum() {
+        if self.handle.is_fit_to_lead() && self.handle.is_connected_to_quorum() {
             self.priority()
         } else {
             0
@@ -108,7 +107,7 @@ impl LeaderTransfer {
     ) -> Option<u32> {
         let deadline = Instant::now() + POLL_INTERVAL;
         let status = self.handle.status_of(id, member, deadline).await?;
-        check_disk(status.disk).ok()?;
+        self.check_available(id, status.disk).ok()?;
         // The voter lags by more than one poll. `None` is an empty log, which is below every id.
         if status.applied.map(LogId::from) < applied {
             return None;

@@ -57,7 +57,8 @@ impl Obstacle {
     fn is_transient(self) -> bool {
         matches!(
             self,
-            Self::Unavailable(Failure::Unreachable) | Self::NotConnected
+            Self::Unavailable(Failure::Unreachable | Failure::StalledReplication)
+                | Self::NotConnected
         )
     }
 }
@@ -73,20 +74,26 @@ enum Preparation {
     Expired(TransferError),
 }
 
-/// Checks whether a voter that has reported this disk state is available and has free space.
-///
-/// Lag is not checked here, because a transfer waits until the successor has the last entry.
-pub(super) fn check_disk(disk: DiskState) -> Result<(), Obstacle> {
-    if let Some(failure) = Failure::of(Some(disk.into()), Lag::Unmeasured) {
-        return Err(Obstacle::Unavailable(failure));
-    }
-    if disk == DiskState::Full {
-        return Err(Obstacle::FullDisk);
-    }
-    Ok(())
-}
-
 impl LeaderTransfer {
+    /// Checks whether a voter that has reported this disk state is available and has free space.
+    ///
+    /// Its lag counts only if it is stalled, because a transfer waits until the successor has the
+    /// last entry.
+    pub(super) fn check_available(&self, id: NodeId, disk: DiskState) -> Result<(), Obstacle> {
+        let lag = if self.handle.replication().stalled.contains(&id) {
+            Lag::Stalled
+        } else {
+            Lag::Unmeasured
+        };
+        if let Some(failure) = Failure::of(Some(disk.into()), lag) {
+            return Err(Obstacle::Unavailable(failure));
+        }
+        if disk == DiskState::Full {
+            return Err(Obstacle::FullDisk);
+        }
+        Ok(())
+    }
+
     /// Waits until `to`, or any other voter, can take over.
     pub(super) async fn choose_successor(
         &self,
@@ -208,7 +215,7 @@ impl LeaderTransfer {
         }
     }
 
-    /// Checks whether a voter responds, has a healthy disk and is connected to a quorum.
+    /// Checks whether a voter is available, has free space and is connected to a quorum.
     async fn check_eligible(
         &self,
         id: NodeId,
@@ -218,7 +225,7 @@ impl LeaderTransfer {
         let silent = Obstacle::Unavailable(Failure::Unreachable);
         let status = self.handle.status_of(id, member, deadline).await;
         let status = status.ok_or(silent)?;
-        check_disk(status.disk)?;
+        self.check_available(id, status.disk)?;
         let is_connected = if status.supports(Capability::Connectivity) {
             let connectivity = self.handle.connectivity_of(id, member, deadline).await;
             connectivity.ok_or(silent)?.is_connected_to_quorum

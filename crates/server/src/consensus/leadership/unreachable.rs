@@ -1,7 +1,9 @@
-//! Transfers leadership if too few voters can connect to the leader.
+//! Transfers leadership if too few voters are connected to the leader.
 //!
 //! A firewall can block the connections to the leader, and allow those that the leader opens. Its
 //! heartbeats then prevent an election, although its followers cannot forward requests to it.
+//! Heartbeats also pass where full-size packets do not, until the first large entry stops all
+//! commits.
 //!
 //! The leader decides, not its followers. A transfer waits for the successor's log, whereas a
 //! candidate would race with the leader's appends. And if no voter is connected to a quorum, the
@@ -35,7 +37,7 @@ impl LeaderTransfer {
                 continue;
             }
             tracing::debug!(
-                reached = ?self.handle.peers().reachable(),
+                linked = ?self.handle.peers().linked(),
                 "giving up leadership because too few voters can connect to this node"
             );
             match self
@@ -77,7 +79,7 @@ impl LeaderTransfer {
             return false;
         }
         // The followers replace a leader whose heartbeats reach no quorum.
-        if !self.handle.reaches_quorum() {
+        if !self.handle.has_leader_contact() {
             return false;
         }
         !self.handle.is_connected_to_quorum()

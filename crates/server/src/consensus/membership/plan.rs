@@ -208,7 +208,7 @@ impl ClusterState {
         self.check_member(node)?;
         let lag = match self.view.failure(node) {
             // Such a learner may still show no lag.
-            Some(Failure::Unreachable | Failure::StalledDisk) => None,
+            Some(Failure::Unreachable | Failure::StalledDisk | Failure::StalledReplication) => None,
             Some(Failure::CatchingUp) | None => {
                 self.view.members.get(&node).and_then(MemberView::lag)
             }

@@ -4,7 +4,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, join, join_all, select};
-use highwater_common::sync::IgnorePoison as _;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
 
@@ -12,10 +11,10 @@ use super::Monitor;
 use crate::config::Exposure;
 use crate::consensus::handle::{Leader, left_ms};
 use crate::consensus::peer::messages::{
-    Call, ClusterView, LogStatus, MemberView, NodeStatus, Reply,
+    Call, ClusterView, LeaderReport, LogStatus, MemberView, NodeStatus, Reply,
 };
 use crate::consensus::read::ReadError;
-use crate::store::{DiskState, LogSpan};
+use crate::store::LogSpan;
 use crate::types::{LogId, Member, NodeId};
 
 /// How long before its deadline the leader stops waiting for members. The peer server abandons a
@@ -32,10 +31,16 @@ impl Monitor {
     /// itself. Fails with [`ReadError::Overloaded`] if too many queries are in flight.
     pub(crate) async fn cluster(&self, deadline: Instant) -> Result<ClusterView, ReadError> {
         let _permit = self.limiter.acquire_status_query(deadline).await?;
-        Ok(self.view(deadline).await)
+        let mut view = self.view(deadline).await;
+        // The leader cannot poll a member that it does not reach, but this node may.
+        for (to, sources) in self.connection_failures() {
+            let failed = view.report.failed_connections.entry(to);
+            failed.or_default().extend(sources);
+        }
+        Ok(view)
     }
 
-    pub(super) async fn view(&self, deadline: Instant) -> ClusterView {
+    async fn view(&self, deadline: Instant) -> ClusterView {
         let leader = self.handle.leader();
         let restart_by = halfway_to(deadline);
         let mut view = pin!(self.view_from(&leader, deadline));
@@ -94,9 +99,13 @@ impl Monitor {
         let call = Call::Cluster {
             left_ms: left_ms(collect_by),
         };
-        match self.handle.call(id, member, call, deadline).await {
-            Ok(Reply::Cluster(view)) => Some(view),
-            Ok(_) | Err(_) => None,
+        let report = async {
+            let status = self.handle.status_of(id, member, deadline).await?;
+            self.report_of(id, member, &status, deadline).await
+        };
+        match join(self.handle.call(id, member, call, deadline), report).await {
+            (Ok(Reply::Cluster(view)), Some(report)) => Some(ClusterView { report, ..view }),
+            _ => None,
         }
     }
 
@@ -162,6 +171,7 @@ impl Monitor {
         if let Some(status) = view.members.get_mut(&own).and_then(|it| it.status.as_mut()) {
             status.log = self.log_status();
         }
+        view.report = self.leader_report();
         let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();
         if !metrics.state.is_leader() {
@@ -198,7 +208,6 @@ impl Monitor {
         let Some(status) = &view.status else {
             return;
         };
-        self.record_disk(id, status.disk);
         if let Some(applied) = status.applied {
             self.learn_leader(applied.into(), id, &view.member, deadline)
                 .await;
@@ -219,16 +228,6 @@ impl Monitor {
         let mut members = view.await.unwrap_or_default().members;
         if let Some(leader) = members.remove(&leadership.node_id) {
             self.handle.record_leader(leadership, leader.member);
-        }
-    }
-
-    /// Remembers whether a member's disk is stalled, for [`Monitor::progress`].
-    fn record_disk(&self, id: NodeId, disk: DiskState) {
-        let mut stalled = self.stalled.lock().ignore_poison();
-        if disk != DiskState::Stuck {
-            stalled.remove(&id);
-        } else if stalled.insert(id) {
-            stalled.retain(|id| !self.handle.has_left(*id));
         }
     }
 
@@ -253,6 +252,7 @@ impl Monitor {
             leader: None,
             term: metrics.vote.leader_id.term,
             members: membership.nodes().map(view).collect(),
+            report: LeaderReport::default(),
         }
     }
 }

@@ -54,8 +54,7 @@ impl Monitor {
         let finding = Finding {
             node,
             trouble: host::resolver().trouble(address.host())?,
-            is_connected: peers.reachable().contains(&node)
-                || peers.crashes().has_connection_from(node),
+            is_connected: peers.reachable().contains(&node) || peers.callers().contains(node),
         };
         (!finding.is_stopped_member()).then_some(finding)
     }

@@ -1,5 +1,5 @@
-//! Observes the cluster: member status, Raft progress, a stalled quorum, failed peer connections,
-//! host warnings, replica divergence, and peer and leader events.
+//! Observes the cluster: member status, Raft progress, stalled replication, failed peer
+//! connections, host warnings, replica divergence, and peer and leader events.
 //!
 //! [`Monitor`] owns the load samples, and holds the other sources of this node's status: the disk,
 //! the log size and the highest supported feature level.
@@ -16,16 +16,16 @@ mod peer_connections;
 mod peer_events;
 mod poll;
 pub(super) mod progress;
-mod quorum_stall;
 mod sentinels;
+pub(super) mod stalls;
 mod tls_check;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use self::peer_connections::FailedConnections;
-use self::quorum_stall::QuorumStall;
 use self::sentinels::Sentinels;
+use self::stalls::PolledStall;
 use self::tls_check::TlsCheck;
 use super::handle::RaftHandle;
 use super::read::limiter::ReadLimiter;
@@ -45,9 +45,7 @@ pub(crate) struct Monitor {
     /// The highest feature level that this node supports.
     level_max: FeatureLevel,
     recent: LoadSampler,
-    /// The members whose latest status reported a stalled disk. Each poll refreshes it.
-    stalled: Mutex<BTreeSet<NodeId>>,
-    quorum_stall: QuorumStall,
+    stall: Mutex<Option<PolledStall>>,
     failed_connections: Mutex<FailedConnections>,
     /// The warnings that the other members reported in the latest poll.
     peer_warnings: Mutex<BTreeMap<NodeId, Vec<Warning>>>,
@@ -72,8 +70,7 @@ impl Monitor {
             log_size,
             level_max,
             recent,
-            stalled: Mutex::default(),
-            quorum_stall: QuorumStall::default(),
+            stall: Mutex::default(),
             failed_connections: Mutex::default(),
             peer_warnings: Mutex::default(),
             history: LoadHistory::default(),

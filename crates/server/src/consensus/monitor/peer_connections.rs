@@ -49,7 +49,7 @@ impl FailedConnections {
 
 impl Monitor {
     /// Returns each running member to which others cannot connect, with those other members.
-    pub(crate) fn connection_failures(&self) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
+    pub(super) fn connection_failures(&self) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
         self.failed_connections.lock().ignore_poison().by_target()
     }
 
@@ -82,7 +82,7 @@ impl Monitor {
         // A member that is down is reported as unreachable, and its connections say nothing more.
         let is_running = |id: NodeId| {
             polled.members.get(&id).is_some_and(|view| {
-                view.status.is_some() || self.handle.peers().crashes().has_connection_from(id)
+                view.status.is_some() || self.handle.peers().callers().contains(id)
             })
         };
         let failed: Vec<Direction> = failed.filter(|failed| is_running(failed.to)).collect();

@@ -1,5 +1,5 @@
 //! Polls the status of every member. Each round updates the measured latency, extends the load
-//! history, logs changes of availability, and checks for divergence, a stalled quorum and failed
+//! history, logs changes of availability, and checks for divergence, stalled replication and failed
 //! peer connections.
 
 use std::collections::BTreeMap;
@@ -33,13 +33,16 @@ impl Monitor {
             self.record_latency(&samples);
             let statuses = view.members.values().flat_map(|member| &member.status);
             self.history.record(statuses.map(|status| status.load));
+            let polled = view.members.iter();
+            let polled = polled.filter_map(|(id, member)| Some((*id, member.status.as_ref()?)));
+            self.handle.replication_watch().record_poll(polled);
             self.log_availability(&view, &mut logged);
             if let Some(diverged) = self.check_divergence(&view) {
                 return diverged;
             }
             let deadline = Instant::now() + INTERVAL;
             join3(
-                self.check_quorum_stall(&view, deadline),
+                self.check_stall(&view, deadline),
                 self.check_connections(&view, deadline),
                 self.collect_warnings(&view, deadline),
             )

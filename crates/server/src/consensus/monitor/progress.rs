@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use highwater_common::sync::IgnorePoison as _;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 
@@ -35,8 +34,8 @@ pub(crate) struct PeerProgress {
     pub(crate) lag: u64,
     /// Whether the member is a voter.
     pub(crate) is_voter: bool,
-    /// Whether the member responded within the maximum election timeout and can persist entries. A
-    /// member with a stalled disk may still respond to heartbeats.
+    /// Whether the member responded within the maximum election timeout and neither its disk nor
+    /// its replication is stalled.
     pub(crate) is_responsive: bool,
 }
 
@@ -51,7 +50,8 @@ impl Monitor {
 
     /// Returns this node's Raft progress.
     pub(crate) fn progress(&self) -> Progress {
-        let stalled = self.stalled.lock().ignore_poison().clone();
+        let stalled_disks = self.handle.replication_watch().stalled_disks();
+        let stalled = &self.handle.replication().stalled | &stalled_disks;
         let is_replaced = self.handle.later_leader().is_some();
         let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();

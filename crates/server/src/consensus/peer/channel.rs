@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{SinkExt, StreamExt};
+use futures::SinkExt;
 use highwater_common::sync::IgnorePoison as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,8 +23,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::frame::{
-    Connection, FRAME_BYTES_MAX, FrameReader, FrameTooLong, FrameWriter, IN_FLIGHT_MAX, Limits,
-    PING, ping, tagged, untag,
+    Arrival, Connection, FRAME_BYTES_MAX, FrameReader, FrameTooLong, FrameWriter, IN_FLIGHT_MAX,
+    Limits, PING, next_arrival, ping, tagged, untag,
 };
 use crate::codec::{self, DecodeError};
 
@@ -38,6 +38,7 @@ pub(crate) struct Channel {
     queue: mpsc::Sender<Bytes>,
     waiters: Arc<Waiters>,
     last_id: AtomicU64,
+    last_stream: AtomicU64,
 }
 
 /// An error for a message that was definitely not sent.
@@ -67,7 +68,7 @@ pub(crate) enum ReplyError {
 
 /// The reason why a connection ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CloseReason {
+pub(crate) enum CloseReason {
     /// The peer closed the connection.
     #[error("the peer closed the connection")]
     Closed,
@@ -82,7 +83,7 @@ pub(super) enum CloseReason {
 impl Channel {
     /// Creates a channel over an open connection. The channel stays open while the caller runs the
     /// returned future, which is the connection's task.
-    pub(super) fn open(
+    pub(crate) fn open(
         connection: Connection,
         limits: Limits,
     ) -> (
@@ -97,16 +98,29 @@ impl Channel {
             queue: queue.clone(),
             waiters: Arc::clone(&waiters),
             last_id: AtomicU64::new(PING),
+            last_stream: AtomicU64::new(0),
         });
         let run = async move {
             let _closes = CloseOnDrop(Arc::clone(&waiters));
             let Connection { reader, writer, .. } = connection;
             tokio::select! {
                 reason = read(reader, &waiters, &queue, limits) => reason,
-                reason = write(writer, frames, limits) => reason,
+                // A slow link can block a write for long. The peer replies as long as it reads.
+                reason = write(writer, frames, Duration::MAX) => reason,
             }
         };
         (channel, run)
+    }
+
+    /// Returns the number for a new append stream. The follower expects these numbers to increase
+    /// for as long as the connection lasts, which can be many leaderships.
+    pub(super) fn next_stream(&self) -> u64 {
+        self.last_stream.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Queues a ping, unless the queue is full.
+    pub(super) fn send_ping(&self, ping: Bytes) {
+        self.queue.try_send(ping).ok();
     }
 
     /// Queues a message behind all earlier ones. On error the message was not sent and never will
@@ -140,41 +154,41 @@ async fn read(
     // to the peer.
     let mut silence = Duration::ZERO;
     loop {
-        let frame = match timeout(limits.ping, reader.next()).await {
-            Ok(Some(Ok(frame))) => frame.freeze(),
-            Ok(Some(Err(error))) => return error.into(),
-            Ok(None) => return CloseReason::Closed,
-            Err(_elapsed) => {
-                silence += limits.ping;
-                if limits.silence <= silence {
-                    return CloseReason::Silent;
+        match next_arrival(&mut reader, limits.ping).await {
+            Ok(Arrival::Frame(frame)) => {
+                silence = Duration::ZERO;
+                match untag(frame) {
+                    Ok((PING, _)) => {}
+                    Ok((id, reply)) => waiters.reply(id, reply),
+                    Err(error) => return error.into(),
                 }
-                // If the queue is full, it already holds frames that the peer will reply to.
-                queue.try_send(ping()).ok();
                 continue;
             }
-        };
-        silence = Duration::ZERO;
-        match untag(frame) {
-            Ok((PING, _)) => {}
-            Ok((id, reply)) => waiters.reply(id, reply),
+            Ok(Arrival::Part) => silence = Duration::ZERO,
+            Ok(Arrival::Nothing) => silence += limits.ping,
+            Ok(Arrival::End) => return CloseReason::Closed,
             Err(error) => return error.into(),
         }
+        if limits.silence <= silence {
+            return CloseReason::Silent;
+        }
+        // If the queue is full, it already holds frames that the peer will reply to.
+        queue.try_send(ping()).ok();
     }
 }
 
 /// Writes complete frames, with one flush for all that are queued. Gives up if the peer does not
-/// accept a frame within the silence timeout.
+/// accept a frame `within` this time.
 pub(super) async fn write(
     mut writer: FrameWriter,
     mut frames: mpsc::Receiver<Bytes>,
-    limits: Limits,
+    within: Duration,
 ) -> CloseReason {
     loop {
         let Some(frame) = frames.recv().await else {
             return CloseReason::Closed;
         };
-        if let Err(reason) = write_queued(&mut writer, frame, &mut frames, limits.silence).await {
+        if let Err(reason) = write_queued(&mut writer, frame, &mut frames, within).await {
             return reason;
         }
     }

@@ -49,11 +49,6 @@ impl CrashDetector {
         self.0.borrow().has_crashed(peer)
     }
 
-    /// Returns whether the peer has an open connection to this node.
-    pub(crate) fn has_connection_from(&self, peer: NodeId) -> bool {
-        self.0.borrow().inbound.contains_key(&peer)
-    }
-
     /// Returns a receiver that is notified when [`Self::has_crashed`] changes for any peer.
     pub(crate) fn changes(&self) -> watch::Receiver<Connections> {
         self.0.subscribe()

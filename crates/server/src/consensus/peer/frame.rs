@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures::{SinkExt, StreamExt};
 use serde::Serialize;
+use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use crate::codec;
@@ -27,9 +28,13 @@ pub(crate) const IN_FLIGHT_MAX: usize = 256;
 
 /// The id of a ping frame, which only shows that its sender is alive.
 pub(crate) const PING: u64 = 0;
+/// Maximum size of a padded ping, which fills a jumbo frame. A larger one gets a reply without
+/// padding.
+/// Test: `padded_ping_is_echoed_up_to_the_limit`.
+pub(crate) const PING_BYTES_MAX: usize = 9_216;
 
 /// The reading half of a connection.
-pub(super) type FrameReader = FramedRead<Box<dyn ReadStream>, LengthDelimitedCodec>;
+pub(crate) type FrameReader = FramedRead<Box<dyn ReadStream>, LengthDelimitedCodec>;
 /// The writing half of a connection.
 pub(super) type FrameWriter = FramedWrite<Box<dyn WriteStream>, LengthDelimitedCodec>;
 
@@ -93,6 +98,7 @@ impl Connection {
             reads,
             writes,
             peer,
+            ..
         } = socket;
         Self {
             reader: FramedRead::new(reads, frame_codec(frame_max)),
@@ -128,6 +134,49 @@ impl Connection {
     }
 }
 
+/// The data that has arrived on a connection during one wait.
+#[derive(Debug)]
+pub(super) enum Arrival {
+    Frame(Bytes),
+    /// A part of a frame. On a slow link, a large frame can take longer than the silence timeout.
+    Part,
+    Nothing,
+    /// The peer has closed the connection.
+    End,
+}
+
+/// Waits up to `within` for the next frame. This function is cancel safe.
+pub(super) async fn next_arrival(
+    reader: &mut FrameReader,
+    within: Duration,
+) -> io::Result<Arrival> {
+    let buffered = reader.read_buffer().len();
+    Ok(match timeout(within, reader.next()).await {
+        Ok(Some(frame)) => Arrival::Frame(frame?.freeze()),
+        Ok(None) => Arrival::End,
+        Err(_elapsed) if reader.read_buffer().len() == buffered => Arrival::Nothing,
+        Err(_elapsed) => Arrival::Part,
+    })
+}
+
+/// Waits for the next frame from the node that opened the connection. Fails if the connection
+/// closes or stays idle for `silence`. This function is cancel safe.
+///
+/// A part of a frame is returned as a ping. The sender's own pings are queued behind that frame, so
+/// it needs the reply to know that the connection works.
+pub(crate) async fn next_request(reader: &mut FrameReader, silence: Duration) -> io::Result<Bytes> {
+    const WAITS: u32 = 3;
+    for _ in 0..WAITS {
+        match next_arrival(reader, silence / WAITS).await? {
+            Arrival::Frame(frame) => return Ok(frame),
+            Arrival::Part => return Ok(ping()),
+            Arrival::Nothing => {}
+            Arrival::End => return Err(io::ErrorKind::UnexpectedEof.into()),
+        }
+    }
+    Err(io::ErrorKind::TimedOut.into())
+}
+
 fn frame_codec(bytes_max: usize) -> LengthDelimitedCodec {
     LengthDelimitedCodec::builder()
         .length_field_type::<u32>()
@@ -157,6 +206,14 @@ pub(crate) fn tagged<T: Serialize>(id: u64, message: &T) -> Result<Bytes, FrameT
 /// Returns a ping frame. The reply to a ping is an identical frame.
 pub(crate) fn ping() -> Bytes {
     Bytes::copy_from_slice(&PING.to_le_bytes())
+}
+
+/// Returns a ping frame of about this size. Every release accepts it, and those before 0.9.0 reply
+/// without the padding.
+pub(crate) fn padded_ping(bytes: usize) -> Bytes {
+    let mut frame = ping().to_vec();
+    frame.resize(bytes.clamp(frame.len(), PING_BYTES_MAX), 0);
+    frame.into()
 }
 
 /// Splits a frame into its id and its message.

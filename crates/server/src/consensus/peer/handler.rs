@@ -14,10 +14,9 @@ use openraft::raft::{
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::crashes::InboundConnection;
 use super::messages::{
-    BootInfo, Call, ClusterView, CommitPoint, Comparison, Connectivity, ForwardReply, NodeStatus,
-    PeerIdentity, PeerRefusal, ReadIndexReply, Reply, Verdict,
+    BootInfo, Call, ClusterView, CommitPoint, Comparison, Connectivity, ForwardReply, LeaderReport,
+    NodeStatus, PeerIdentity, PeerRefusal, Purpose, ReadIndexReply, Reply, Verdict,
 };
 use crate::store::{SnapshotFile, SnapshotInbox};
 use crate::telemetry::trace::Span;
@@ -89,9 +88,7 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     }
 
     /// Records an accepted connection from the peer, until the result is dropped.
-    fn register_connection(&self, _peer: NodeId) -> Option<InboundConnection> {
-        None
-    }
+    fn register_connection(&self, _peer: NodeId, _purpose: Purpose) -> impl Send + 'static {}
 
     /// Handles Raft's RequestVote.
     fn vote(
@@ -159,6 +156,11 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     /// Returns the problems of this node's host.
     fn warnings(&self) -> Vec<Warning> {
         Vec::new()
+    }
+
+    /// Returns the faults that this node sees as the leader.
+    fn leader_report(&self) -> LeaderReport {
+        LeaderReport::default()
     }
 
     /// Returns this node's leader priority.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use super::frame::{Connection, Limits};
 use super::handshake::{self, HandshakeError};
 use super::messages::{BootInfo, PeerHello, PeerRefusal, Purpose};
 use super::occupant::Occupant;
+use super::path_check::PathCheck;
 use super::rejection::Rejections;
 use super::rollback_guard::RollbackGuard;
 #[cfg(test)]
@@ -46,6 +48,25 @@ pub(crate) struct Link {
     state: watch::Receiver<State>,
     target: Arc<Target>,
     _end: DropGuard,
+}
+
+/// The peer that a link connects to, and the rules for the connection.
+#[derive(Debug, Clone)]
+pub(crate) struct Destination {
+    pub(crate) address: Address,
+    pub(crate) hello: PeerHello,
+    pub(crate) peer_auth: PeerAuth,
+    pub(crate) limits: Limits,
+    pub(crate) checks: PeerChecks,
+}
+
+/// The use of a link's connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// It carries the messages of the link's owner.
+    Messages,
+    /// It carries only a `PathCheck`, and is open only while that check passes.
+    PathCheck,
 }
 
 /// The checks that all links of a node share.
@@ -76,6 +97,8 @@ struct Target {
     occupant: Mutex<Occupant>,
     /// Ends the pause before the next attempt.
     redial: Notify,
+    /// Whether the latest attempt completed its handshake and then lost a full-size packet.
+    has_failed_path_check: AtomicBool,
 }
 
 impl Target {
@@ -126,14 +149,35 @@ pub(crate) struct NotConnected {
 
 impl Link {
     /// Starts connecting in the background.
-    pub(crate) fn start(
-        peer_auth: PeerAuth,
-        address: Address,
-        hello: PeerHello,
-        limits: Limits,
+    pub(crate) fn start(destination: Destination, tasks: &Tasks) -> Self {
+        Self::spawn(destination, Role::Messages, None, tasks)
+    }
+
+    /// Starts a link for appends beside this link for calls. While this link is down, the new one
+    /// makes no attempts, which would fail in the same way.
+    pub(super) fn start_beside(
+        &self,
+        mut destination: Destination,
+        role: Role,
         tasks: &Tasks,
-        checks: &PeerChecks,
     ) -> Self {
+        destination.hello.purpose = Purpose::Append;
+        Self::spawn(destination, role, Some(self.state.clone()), tasks)
+    }
+
+    fn spawn(
+        destination: Destination,
+        role: Role,
+        calls: Option<watch::Receiver<State>>,
+        tasks: &Tasks,
+    ) -> Self {
+        let Destination {
+            address,
+            hello,
+            peer_auth,
+            limits,
+            checks,
+        } = destination;
         let (sender, state) = watch::channel(State::Connecting);
         let end = CancellationToken::new();
         let ended = end.clone();
@@ -142,7 +186,9 @@ impl Link {
             address,
             hello,
             limits,
-            checks: checks.clone(),
+            checks,
+            role,
+            calls,
             target: Arc::clone(&target),
             peer_auth,
             state: sender,
@@ -197,6 +243,11 @@ impl Link {
         }
     }
 
+    /// Returns whether the link is down because its path loses full-size packets.
+    pub(super) fn has_failed_path_check(&self) -> bool {
+        self.target.has_failed_path_check.load(Ordering::Relaxed)
+    }
+
     /// Returns the time for which every attempt has failed, or `None` unless the last one did.
     pub(super) fn down_for(&self) -> Option<Duration> {
         Some(self.state.borrow().down_since()?.elapsed())
@@ -225,6 +276,9 @@ struct Reconnector {
     hello: PeerHello,
     limits: Limits,
     checks: PeerChecks,
+    role: Role,
+    /// The state of the link for calls, beside which this link was started.
+    calls: Option<watch::Receiver<State>>,
     target: Arc<Target>,
     peer_auth: PeerAuth,
     state: watch::Sender<State>,
@@ -237,13 +291,14 @@ struct Reconnector {
 
 impl Reconnector {
     async fn run(mut self) {
+        self.wait_for_calls_link().await;
         loop {
             let dialed = self.dial().await;
             self.record_attempt(dialed.as_ref().err());
             let down = match dialed {
-                Ok(connection) => {
+                Ok((connection, path_check)) => {
                     self.target.occupant().connected_at = Some(connection.peer);
-                    let down = self.run_connection(connection).await;
+                    let down = self.run_connection(connection, path_check).await;
                     self.target.occupant().connected_at = None;
                     #[cfg(test)]
                     if Bug::LinkNotReopened.is_injected() {
@@ -255,15 +310,12 @@ impl Reconnector {
             };
             match down {
                 Some(reason) => {
-                    let since = self.state.borrow().down_since();
-                    self.state.send_replace(State::Down {
-                        reason: reason.into(),
-                        since: since.unwrap_or_else(Instant::now),
-                    });
+                    self.set_down(reason.into());
                     let pause = self.retry.next().unwrap_or(self.limits.retry_max);
                     // Two nodes that reject each other's process must not redial without a pause.
                     sleep(pause / 4).await;
                     drop(timeout(pause - pause / 4, self.target.redial.notified()).await);
+                    self.wait_for_calls_link().await;
                 }
                 None => {
                     self.state.send_replace(State::Connecting);
@@ -272,36 +324,82 @@ impl Reconnector {
         }
     }
 
+    fn set_down(&self, reason: Arc<str>) {
+        let since = self.state.borrow().down_since();
+        self.state.send_replace(State::Down {
+            reason,
+            since: since.unwrap_or_else(Instant::now),
+        });
+    }
+
+    /// Waits until the link for calls is open or gone, and reports its failures as this link's.
+    async fn wait_for_calls_link(&self) {
+        let Some(mut calls) = self.calls.clone() else {
+            return;
+        };
+        loop {
+            let state = calls.borrow_and_update().clone();
+            match state {
+                State::Up(_) => return,
+                State::Down { reason, .. } => self.set_down(reason),
+                State::Connecting => {}
+            }
+            if calls.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Opens a connection, with its path check if the link has that role.
+    async fn dial(&self) -> Result<(Connection, Option<PathCheck>), HandshakeError> {
+        let has_failed = &self.target.has_failed_path_check;
+        let connected = self.connect().await;
+        let (mut connection, segment_bytes) =
+            connected.inspect_err(|_| has_failed.store(false, Ordering::Relaxed))?;
+        if self.role == Role::Messages {
+            return Ok((connection, None));
+        }
+        let check = PathCheck::new(segment_bytes);
+        let passes = check.passes(&mut connection, self.limits.silence).await?;
+        has_failed.store(!passes, Ordering::Relaxed);
+        if !passes {
+            return Err(HandshakeError::TimedOut);
+        }
+        Ok((connection, Some(check)))
+    }
+
     /// Connects to the peer, unless one of the two nodes is rolled back, is a copy or has halted.
-    async fn dial(&self) -> Result<Connection, HandshakeError> {
+    /// Also returns the TCP segment size.
+    async fn connect(&self) -> Result<(Connection, usize), HandshakeError> {
         // A halted node opens no connection.
         if let Some(conflict) = self.comparer().and_then(|comparer| comparer.conflict()) {
             return Err(conflict.into());
         }
-        // Only the permanent link always compares, because each election opens the others again.
-        let comparison = if self.is_permanent() {
+        // One comparison per reconnection is enough, so the other links need none of their own.
+        let comparison = if self.is_for_calls() {
             self.compare_histories().await?
         } else {
             ComparisonOutcome::NotRequested
         };
         let socket = dial::connect(&self.peer_auth, &self.address, self.hello, self.limits).await?;
+        let segment_bytes = socket.segment_bytes;
         let within = self.limits.handshake;
         let greeted = handshake::greet(socket, &self.peer_auth, &self.address, self.hello, within);
         let (connection, boot_info) = greeted.await?;
         let peer = self.hello.to.node;
         self.checks.rejections.record_acceptance(peer);
-        if !self.is_permanent() {
+        if !self.is_for_calls() {
             self.compare_if_new(boot_info.process).await?;
         }
         self.register(boot_info)?;
         if comparison == ComparisonOutcome::Unanswered {
             self.accept_as_older_release(boot_info.process)?;
         }
-        Ok(connection)
+        Ok((connection, segment_bytes))
     }
 
-    /// Compares histories with a process that this link has reached before the permanent one. This
-    /// link's appends would otherwise hide that the process is a copy.
+    /// Compares histories with a process that this link has reached before the link for calls.
+    /// This link's appends would otherwise hide that the process is a copy.
     async fn compare_if_new(&self, process: u64) -> Result<(), HandshakeError> {
         if self.is_compared(process) {
             return Ok(());
@@ -379,7 +477,7 @@ impl Reconnector {
 
     /// Records whether the peer was at its address, and whether its machine refused the connection.
     fn record_attempt(&self, error: Option<&HandshakeError>) {
-        if !self.is_permanent() {
+        if !self.is_for_calls() {
             return;
         }
         if let Some(error) = error {
@@ -396,23 +494,34 @@ impl Reconnector {
     /// Runs a connection until it is lost. Returns `None` if it lasted for at least a heartbeat
     /// interval, in which case the caller reconnects immediately. Otherwise returns the reason, and
     /// the caller backs off.
-    async fn run_connection(&mut self, connection: Connection) -> Option<String> {
+    async fn run_connection(
+        &mut self,
+        connection: Connection,
+        path_check: Option<PathCheck>,
+    ) -> Option<String> {
         let peer = self.hello.to.node;
-        if self.is_permanent() && (self.flaps <= FLAPS_LOGGED || self.reported.is_some()) {
+        if self.is_for_calls() && (self.flaps <= FLAPS_LOGGED || self.reported.is_some()) {
             info!(%peer, "peer connected");
         }
         self.reported = None;
         let opened = Instant::now();
         let (channel, run) = Channel::open(connection, self.limits);
-        self.state.send_replace(State::Up(channel));
-        let ended = run.await;
+        self.state.send_replace(State::Up(Arc::clone(&channel)));
+        let ended = match path_check {
+            Some(check) => tokio::select! {
+                biased;
+                ended = run => ended,
+                never = check.repeat(&channel) => match never {},
+            },
+            None => run.await,
+        };
         let is_flap = opened.elapsed() < self.limits.silence;
         self.flaps = if is_flap {
             self.flaps.saturating_add(1)
         } else {
             0
         };
-        if self.is_permanent() && self.flaps <= FLAPS_LOGGED {
+        if self.is_for_calls() && self.flaps <= FLAPS_LOGGED {
             warn!(%peer, error = %ended, "peer connection lost");
         }
         if opened.elapsed() < self.limits.established {
@@ -431,7 +540,7 @@ impl Reconnector {
                 .rejections
                 .record_refusal(&self.hello, *refusal, self.limits);
         }
-        if self.reported.as_ref() == Some(&reason) || !self.is_permanent() {
+        if self.reported.as_ref() == Some(&reason) || !self.is_for_calls() {
             return reason;
         }
         let peer = self.hello.to.node;
@@ -446,9 +555,9 @@ impl Reconnector {
         reason
     }
 
-    /// Returns whether this is the permanent link, for calls. All connections to a peer fail and
+    /// Returns whether this is the link for calls. The connections to a peer usually fail and
     /// recover together, so only this one is logged.
-    fn is_permanent(&self) -> bool {
+    fn is_for_calls(&self) -> bool {
         self.hello.purpose == Purpose::Calls
     }
 }

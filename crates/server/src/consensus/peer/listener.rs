@@ -316,7 +316,7 @@ impl<S: PeerService> PeerAcceptor<S> {
         } = admitted;
         let from = hello.from;
         let limits = self.limits;
-        let _inbound = service.register_connection(from.node);
+        let _inbound = service.register_connection(from.node, hello.purpose);
         let watched = service.clone();
         let served = async {
             match hello.purpose {

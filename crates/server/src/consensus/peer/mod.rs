@@ -2,12 +2,14 @@
 //!
 //! - Wire format: `frame` and `messages`. A connection starts with a `handshake`, a `probe` or a
 //!   `comparison`.
-//! - Outbound: `pool` keeps one `link` per peer, which reconnects its `channel`. `raft_network`
-//!   adapts them to openraft. `occupant` records which process a link found at its address.
+//! - Outbound: `pool` keeps the `peer_links` of each peer. Each `link` reconnects its `channel`,
+//!   and one of them runs the `path_check`. `raft_network` adapts them to openraft.
+//!   `occupant` records which process a link found at its address.
 //!   `latest_members` keeps the pool from dialing replaced addresses. `rejection` decides whether a
 //!   peer's rejection makes this process exit. `dial` opens each TCP connection.
 //! - Inbound: `listener` accepts connections, and `rpc_server` passes calls to the trait in
-//!   `handler`. `foreign_dials` records connections from other clusters.
+//!   `handler`. `callers` records which peers are connected, and `foreign_dials` records
+//!   connections from other clusters.
 //! - Both directions: `append` replicates the log, and `snapshot_transfer` copies snapshots.
 //!   `crashes` infers from the connections that a peer's process has exited.
 //!
@@ -18,6 +20,7 @@
 //! node id and incarnation (peer identity, I12).
 
 pub(super) mod append;
+pub(super) mod callers;
 pub(super) mod channel;
 pub(super) mod comparison;
 pub(super) mod crashes;
@@ -34,6 +37,8 @@ pub(super) mod listener;
 pub(super) mod log_throttle;
 pub(super) mod messages;
 pub(super) mod occupant;
+mod path_check;
+mod peer_links;
 pub(super) mod pool;
 pub(super) mod probe;
 pub(super) mod raft_network;

@@ -11,12 +11,14 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::append::LagLimit;
+use super::callers::Callers;
 use super::comparison::Comparer;
 use super::crashes::CrashDetector;
 use super::frame::Limits;
 use super::latest_members::LatestMembers;
-use super::link::{Link, PeerChecks};
+use super::link::{Destination, Link, PeerChecks};
 use super::messages::{BootInfo, Call, PeerHello, PeerIdentity, Probe, Purpose, Reply};
+use super::peer_links::PeerLinks;
 use super::probe::probe;
 use super::raft_network::Network;
 use super::rejection::Rejections;
@@ -64,7 +66,7 @@ pub(crate) enum CallError {
     },
 }
 
-/// The pool of connections for calls: one per peer, kept open in the background. Clones share it.
+/// The pool of connections to all peers, kept open in the background. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct Peers {
     shared: Arc<Shared>,
@@ -76,7 +78,8 @@ struct Shared {
     limits: Limits,
     tasks: Tasks,
     peer_auth: PeerAuth,
-    links: Mutex<BTreeMap<NodeId, (Member, Arc<Link>)>>,
+    links: Mutex<BTreeMap<NodeId, (Member, Arc<PeerLinks>)>>,
+    callers: Callers,
     address_book: Mutex<AddressBook>,
     /// Set once Raft is built.
     latest_members: OnceLock<LatestMembers>,
@@ -93,6 +96,7 @@ impl Peers {
                 tasks,
                 peer_auth,
                 links: Mutex::default(),
+                callers: Callers::default(),
                 address_book: Mutex::default(),
                 latest_members: OnceLock::new(),
                 checks: PeerChecks::default(),
@@ -202,56 +206,97 @@ impl Peers {
         Network::new(self.clone(), lag)
     }
 
-    /// Returns the link for calls to this peer. Opens a new one if there is none or the peer's
-    /// addresses have changed. Returns `None` if the peer was removed.
+    /// Returns the link for calls to this peer, or `None` if the peer was removed.
     pub(crate) fn link(&self, to: NodeId, member: &Member) -> Option<Arc<Link>> {
-        let member = &self.destination(to, member)?;
-        let mut links = self.links();
-        match links.get(&to) {
-            Some((known, link)) if known == member => Some(Arc::clone(link)),
-            _ => {
-                let link = Arc::new(self.connect(to, member, Purpose::Calls));
-                links.insert(to, (member.clone(), Arc::clone(&link)));
-                Some(link)
-            }
+        Some(Arc::clone(&self.links_to(to, member)?.calls))
+    }
+
+    /// Returns the links to this peer. Opens new ones if there are none, or if the peer has another
+    /// address or incarnation. Returns `None` if the peer was removed.
+    pub(super) fn links_to(&self, to: NodeId, member: &Member) -> Option<Arc<PeerLinks>> {
+        let member = self.destination(to, member)?;
+        let mut all = self.links();
+        if let Some((known, links)) = all.get(&to)
+            && known.peer == member.peer
+            && known.incarnation == member.incarnation
+        {
+            return Some(Arc::clone(links));
         }
+        let destination = self.destination_at(to, &member, Purpose::Calls);
+        let links = Arc::new(PeerLinks::start(&destination, self.tasks()));
+        all.insert(to, (member, Arc::clone(&links)));
+        Some(links)
     }
 
-    /// Returns whether each peer is reachable. Omits peers whose first connection attempt is in
-    /// progress.
+    /// Returns whether each peer is reachable by a call. Omits peers whose first connection attempt
+    /// is in progress.
     pub(crate) fn reachability(&self) -> Vec<(NodeId, bool)> {
-        let links = self.links();
-        let known = |(id, (_, link)): (&NodeId, &(Member, Arc<Link>))| Some((*id, link.is_up()?));
-        links.iter().filter_map(known).collect()
+        let all = self.links();
+        let known = all.iter();
+        let known = known.filter_map(|(id, (_, links))| Some((*id, links.calls.is_up()?)));
+        known.collect()
     }
 
-    /// Returns the peers to which this node has an open connection.
+    /// Returns the peers to which this node has an open connection for calls.
     pub(crate) fn reachable(&self) -> BTreeSet<NodeId> {
-        let links = self.reachability().into_iter();
-        links
-            .filter_map(|(id, is_up)| is_up.then_some(id))
-            .collect()
+        self.select(|links| links.calls.is_up() == Some(true))
+    }
+
+    /// Returns the peers to which all links are open, so that this node could replicate to them.
+    pub(crate) fn linked(&self) -> BTreeSet<NodeId> {
+        self.select(PeerLinks::are_open)
+    }
+
+    /// Returns the peers to which any link is not open.
+    pub(crate) fn unlinked(&self) -> BTreeSet<NodeId> {
+        self.select(|links| !links.are_open())
+    }
+
+    /// Returns the peers whose path carries only small packets.
+    pub(crate) fn losing_large_packets(&self) -> BTreeSet<NodeId> {
+        self.select(PeerLinks::lose_large_packets)
+    }
+
+    /// Returns the peers that are receiving a snapshot from this node.
+    pub(crate) fn receiving_snapshot(&self) -> BTreeSet<NodeId> {
+        self.select(PeerLinks::is_sending_snapshot)
+    }
+
+    fn select(&self, condition: impl Fn(&PeerLinks) -> bool) -> BTreeSet<NodeId> {
+        let all = self.links();
+        let selected = all.iter().filter(|(_, (_, links))| condition(links));
+        selected.map(|(id, _)| *id).collect()
     }
 
     /// Returns the time for which every attempt to connect to a peer has failed, or `None` unless
     /// the last one did.
     pub(crate) fn down_for(&self, id: NodeId) -> Option<Duration> {
-        let links = self.links();
-        let (_, link) = links.get(&id)?;
-        link.down_for()
+        let all = self.links();
+        let (_, links) = all.get(&id)?;
+        links.calls.down_for()
     }
 
-    /// Opens a dedicated link to this peer, outside the pool.
-    pub(super) fn connect(&self, to: NodeId, member: &Member, purpose: Purpose) -> Link {
-        let hello = self.hello(to, member, purpose);
-        Link::start(
-            self.peer_auth().clone(),
-            member.peer.clone(),
-            hello,
-            self.limits(),
-            &self.shared.tasks,
-            &self.shared.checks,
-        )
+    /// Returns the destination of a connection to `member`'s peer address.
+    pub(crate) fn destination_at(
+        &self,
+        to: NodeId,
+        member: &Member,
+        purpose: Purpose,
+    ) -> Destination {
+        Destination {
+            address: member.peer.clone(),
+            hello: self.hello(to, member, purpose),
+            peer_auth: self.peer_auth().clone(),
+            limits: self.limits(),
+            checks: self.shared.checks.clone(),
+        }
+    }
+
+    /// Returns the count of the snapshot transfers to this peer, if it has links.
+    pub(super) fn snapshot_transfers(&self, to: NodeId) -> Weak<()> {
+        let all = self.links();
+        let transfers = all.get(&to).map(|(_, links)| &links.snapshot_transfers);
+        transfers.map(Arc::downgrade).unwrap_or_default()
     }
 
     /// Returns `member` with the addresses to dial, or `None` if it was removed.
@@ -313,6 +358,11 @@ impl Peers {
         &self.shared.checks.crashes
     }
 
+    /// Returns the record of the peers that can call this node.
+    pub(crate) fn callers(&self) -> &Callers {
+        &self.shared.callers
+    }
+
     /// Returns this node's id.
     pub(crate) fn node(&self) -> NodeId {
         self.shared.local.node
@@ -343,7 +393,7 @@ impl Peers {
         self.shared.address_book.lock().ignore_poison()
     }
 
-    fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Member, Arc<Link>)>> {
+    fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, (Member, Arc<PeerLinks>)>> {
         // No operation under this lock can leave the map inconsistent.
         self.shared.links.lock().ignore_poison()
     }

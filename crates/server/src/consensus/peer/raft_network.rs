@@ -3,12 +3,12 @@
 //! Raft's outgoing votes, appends and snapshots pass through here to the peer's connections.
 //!
 //! openraft creates a new client for every vote and every replication task, inside its core, so
-//! creating a client never waits for a connection. A client costs nothing until it is used. Votes
-//! use the pool's open connections, and a client's first append opens a connection of its own.
-//! Heartbeats therefore never queue behind entries, and neither queues behind a snapshot.
+//! creating a client never waits for a connection. A client owns no connection. It uses the pool's,
+//! which outlast it.
 
 use std::future::Future;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, select};
@@ -25,6 +25,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::append::{self, Append, Heartbeats, LagLimit, StreamItem, StreamProgress};
+use super::channel::Channel;
 use super::handler::Snapshot;
 use super::link::{Link, Retry};
 use super::messages::{Call, PeerIdentity, Purpose, Reply};
@@ -64,7 +65,6 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             to: target,
             member: node.clone(),
             appends: None,
-            last_stream: 0,
             heartbeats: None,
         }
     }
@@ -84,10 +84,9 @@ pub(crate) struct PeerClient {
     lag: Option<LagLimit>,
     to: NodeId,
     member: Member,
-    /// The append connection and its target address. The first append opens it.
-    appends: Option<(Address, Link)>,
-    /// The number of the latest append stream. The follower uses it to distinguish streams.
-    last_stream: u64,
+    /// The link for this client's appends, and its address. openraft still replicates to a member
+    /// whose removal is not committed, although the pool no longer has its links.
+    appends: Option<(Address, Arc<Link>)>,
     /// Set if this client sends only heartbeats. The mutex only makes the client `Sync`.
     heartbeats: Option<Mutex<Heartbeats>>,
 }
@@ -111,20 +110,24 @@ impl PeerClient {
         }
     }
 
-    fn appends(&mut self) -> &Link {
-        let current = self.peers.current_member(self.to, &self.member);
-        if self
-            .appends
-            .as_ref()
-            .is_some_and(|(at, _)| *at != current.peer)
-        {
-            self.appends = None;
-        }
-        let (_, link) = self.appends.get_or_insert_with(|| {
-            let link = self.peers.connect(self.to, &current, Purpose::Append);
-            (current.peer, link)
-        });
-        link
+    /// Returns the open channel for this client's appends.
+    async fn append_channel(&mut self) -> Result<Arc<Channel>, RPCError<TypeConfig>> {
+        let current = self.peers.current_member(self.to, &self.member).peer;
+        self.appends.take_if(|(address, _)| *address != current);
+        let (_, link) = match &self.appends {
+            Some(appends) => appends,
+            None => {
+                let links = self.peers.links_to(self.to, &self.member);
+                let links = links.ok_or_else(|| Unreachable::from_string("it is not a member"))?;
+                let link = match self.heartbeats {
+                    Some(_) => &links.heartbeats,
+                    None => &links.entries,
+                };
+                self.appends.insert((current, Arc::clone(link)))
+            }
+        };
+        let channel = link.channel().await;
+        Ok(channel.map_err(|error| Unreachable::new(&error))?)
     }
 
     async fn append_stream<'s, S>(
@@ -135,12 +138,8 @@ impl PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     {
-        self.last_stream += 1;
-        let stream = self.last_stream;
-        let channel = match self.appends().channel().await {
-            Ok(channel) => channel,
-            Err(error) => return Err(Unreachable::new(&error).into()),
-        };
+        let channel = self.append_channel().await?;
+        let stream = channel.next_stream();
         let guard = self.peers.rollback_guard().clone();
         let peer = self.peer_identity();
         if let Some(heartbeats) = &mut self.heartbeats {
@@ -175,12 +174,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
     ) -> StreamItem {
-        self.last_stream += 1;
-        let append = Append::new(self.last_stream, &request);
-        let channel = match self.appends().channel().await {
-            Ok(channel) => channel,
-            Err(error) => return Err(Unreachable::new(&error).into()),
-        };
+        let channel = self.append_channel().await?;
+        let append = Append::new(channel.next_stream(), &request);
         let result = append::receive(channel.send(&append).await).await;
         let rollback_guard = self.peers.rollback_guard();
         rollback_guard.check_append_result(self.peer_identity(), request.vote, result)
@@ -251,16 +246,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let hello = self.peers.hello(self.to, &self.member, Purpose::Snapshot);
         let current = self.peers.current_member(self.to, &self.member);
         let sent = Box::pin(snapshot_transfer::send(
-            self.peers.peer_auth(),
-            &current.peer,
-            hello,
+            (self.peers).destination_at(self.to, &current, Purpose::Snapshot),
             vote,
             snapshot,
-            self.peers.limits(),
             option.soft_ttl(),
+            self.peers.snapshot_transfers(self.to),
         ));
         match select(Box::pin(cancel), sent).await {
             Either::Left((closed, _)) => Err(closed.into()),

@@ -10,16 +10,16 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::TryStreamExt;
 use futures::stream::unfold;
-use futures::{Stream, StreamExt};
+use futures::{Stream, TryStreamExt};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::channel::write;
 use super::frame::{
-    Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, ping, tagged, untag,
+    Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, next_request, ping,
+    tagged, untag,
 };
 use super::handler::{ForwardedBatch, PeerService};
 use super::messages::{Call, ForwardReply, PeerIdentity, ReadIndexReply, Reply};
@@ -56,19 +56,15 @@ pub(super) async fn serve<S: PeerService>(
     });
     tokio::select! {
         ended = served => ended,
-        ended = write(writer, queued, limits) => Err(io::Error::other(ended)),
+        ended = write(writer, queued, limits.silence) => Err(io::Error::other(ended)),
     }
 }
 
-/// Yields the frames of a connection. Yields an error if it closes or stays idle for `silence`.
+/// Yields the frames of a connection. Yields an error if it closes or stays idle for `silence`, so
+/// that the calls in progress are cancelled.
 fn frames(reader: FrameReader, silence: Duration) -> impl Stream<Item = io::Result<Bytes>> {
     unfold(reader, move |mut reader| async move {
-        let frame = match timeout(silence, reader.next()).await {
-            Ok(Some(frame)) => frame.map(Into::into),
-            // Report the close as an error, so that the calls in progress are cancelled.
-            Ok(None) => Err(io::ErrorKind::UnexpectedEof.into()),
-            Err(_elapsed) => Err(io::ErrorKind::TimedOut.into()),
-        };
+        let frame = next_request(&mut reader, silence).await;
         Some((frame, reader))
     })
 }
@@ -136,6 +132,7 @@ async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Repl
         Call::LeaderPriority => Reply::LeaderPriority(service.leader_priority()),
         Call::Connectivity => Reply::Connectivity(service.connectivity()),
         Call::Warnings => Reply::Warnings(service.warnings()),
+        Call::LeaderReport => Reply::LeaderReport(service.leader_report()),
         Call::Sentinel => Reply::Sentinel(service.sentinel_addresses()),
         Call::Clock => Reply::Clock {
             unix_ms: host::unix_ms(),

@@ -7,6 +7,7 @@
 
 use std::io;
 use std::pin::pin;
+use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,12 +24,12 @@ use super::dial;
 use super::frame::{Connection, FRAME_BYTES_MAX, FrameReader, FrameWriter, Limits};
 use super::handler::{PeerService, Snapshot};
 use super::handshake;
-use super::messages::{PeerHello, PeerIdentity};
+use super::link::Destination;
+use super::messages::PeerIdentity;
 use crate::codec;
 use crate::formats::{LogIdFormat, StoredMembershipFormat, VoteFormat};
-use crate::security::PeerAuth;
 use crate::store::SnapshotReader;
-use crate::types::{Address, SnapshotMeta, TypeConfig, Vote};
+use crate::types::{SnapshotMeta, TypeConfig, Vote};
 
 /// Maximum chunk size. It is small enough for a chunk to arrive within the timeout even on a slow
 /// link.
@@ -74,18 +75,21 @@ impl SnapshotHeader {
 }
 
 /// Sends a snapshot over a dedicated connection, with `step` as the timeout of each step. Returns
-/// the receiver's vote.
+/// the receiver's vote. Holds `in_progress` from the time at which the receiver accepts the
+/// connection.
 ///
 /// An unreadable snapshot file is a storage error. Every other error makes openraft retry.
 pub(super) async fn send(
-    peer_auth: &PeerAuth,
-    address: &Address,
-    hello: PeerHello,
+    destination: Destination,
     vote: Vote,
     snapshot: Snapshot,
-    limits: Limits,
     step: Duration,
+    in_progress: Weak<()>,
 ) -> Result<Vote, StreamingError<TypeConfig>> {
+    let peer_auth = &destination.peer_auth;
+    let address = &destination.address;
+    let hello = destination.hello;
+    let limits = destination.limits;
     let file = match snapshot.snapshot.open().await {
         Ok(file) => file,
         // A newer snapshot has replaced this one since openraft chose it. The next attempt sends
@@ -105,6 +109,7 @@ pub(super) async fn send(
     let Connection {
         reader, mut writer, ..
     } = connection;
+    let _in_progress = in_progress.upgrade();
     let _transfer = snapshot.snapshot.transfer();
     let header = SnapshotHeader::new(vote, &snapshot);
     let reply = pin!(read_reply(reader));

@@ -5,7 +5,7 @@ use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2};
 
 use super::*;
-use crate::consensus::peer::append::{Append, AppendReply};
+use crate::consensus::peer::append::{self, Append, AppendReply};
 use crate::consensus::peer::frame::{FRAME_BYTES_MAX, PING, tagged, untag};
 use crate::consensus::peer::handshake;
 use crate::consensus::peer::messages::Purpose;
@@ -307,7 +307,10 @@ async fn append_with_a_gap_closes_only_the_connection() {
 #[tokio::test]
 async fn reordered_replies_are_yielded_in_request_order() {
     let (socket, address) = free_socket().await;
-    let mut client = Caller::new().client_to(&member(NODE, address)).await;
+    let caller = Caller::new();
+    let destination =
+        (caller.peers).destination_at(id(NODE), &member(NODE, address), Purpose::Append);
+    let link = Link::start(destination, &caller.tasks);
     // Raft replies in order, but the sender must not rely on a peer doing so.
     let peer = async {
         let mut peer = silent_peer(&socket, Purpose::Append).await;
@@ -323,7 +326,19 @@ async fn reordered_replies_are_yielded_in_request_order() {
         peer
     };
 
-    let (results, _peer) = tokio::join!(append(&mut client, 0..3, 3), with_timeout(peer));
+    let sender = async {
+        let channel = link.channel().await.unwrap();
+        let requests = stream::iter((0..3).map(append_after));
+        let guard = caller.peers.rollback_guard().clone();
+        let to = caller
+            .peers
+            .hello(id(NODE), &member(NODE, address), Purpose::Append)
+            .to;
+        let results = append::send(channel, 1, guard, to, requests);
+        results.collect::<Vec<_>>().await
+    };
+
+    let (results, _peer) = tokio::join!(with_timeout(sender), with_timeout(peer));
 
     assert_eq!(results, matching(1..4));
 }

@@ -43,11 +43,11 @@ async fn open(process: u64, purposes: &[Purpose]) -> Vec<(bool, usize)> {
     let checks = PeerChecks::with_comparer(comparer);
     let mut results = Vec::new();
     for purpose in purposes {
-        let hello = caller.peers.hello(id(NODE), &node.member(), *purpose);
-        let auth = PeerAuth::default();
-        let address = node.address.into();
-        let limits = caller.peers.limits();
-        let link = Link::start(auth, address, hello, limits, &caller.tasks, &checks);
+        let destination = Destination {
+            checks: checks.clone(),
+            ..(caller.peers).destination_at(id(NODE), &node.member(), *purpose)
+        };
+        let link = Link::start(destination, &caller.tasks);
         let is_connected = link.channel().await.is_ok();
         results.push((is_connected, counter.calls.load(Ordering::SeqCst)));
     }

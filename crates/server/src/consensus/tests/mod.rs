@@ -12,6 +12,7 @@ mod forgeries;
 mod fuzz;
 mod installs;
 mod levels;
+mod links;
 mod members;
 mod memory;
 mod outsiders;
@@ -45,7 +46,7 @@ use super::ForeignDials;
 use super::peer::frame::{Connection, Limits};
 use super::peer::handler::{ForwardedBatch, PeerService, Snapshot};
 use super::peer::handshake::{self, HELLO_BYTES_MAX};
-use super::peer::link::{Link, PeerChecks};
+use super::peer::link::{Destination, Link, PeerChecks};
 use super::peer::listener::Listener;
 use super::peer::messages::{
     BootInfo, Call, ClusterView, Hello, HelloReply, LeaderTransferReply, LogStatus, NodeStatus,
@@ -279,17 +280,13 @@ impl Caller {
 
     /// Opens a link for calls with these timeouts.
     fn link_to(&self, address: SocketAddr, limits: Limits) -> Link {
-        let hello = self
-            .peers
-            .hello(id(NODE), &member(NODE, address), Purpose::Calls);
-        Link::start(
-            PeerAuth::default(),
-            address.into(),
-            hello,
+        let member = member(NODE, address);
+        let destination = Destination {
             limits,
-            &self.tasks,
-            &PeerChecks::default(),
-        )
+            checks: PeerChecks::default(),
+            ..self.peers.destination_at(id(NODE), &member, Purpose::Calls)
+        };
+        Link::start(destination, &self.tasks)
     }
 
     async fn client_to(&self, member: &Member) -> super::peer::raft_network::PeerClient {

@@ -16,9 +16,9 @@ use crate::codec;
 use crate::consensus::peer::append::{Append, AppendReply};
 use crate::consensus::peer::messages::{
     CachedLease, CachedReplies, CachedReply, Call, Connectivity, DurablePosition, ForwardReply,
-    Hello, HelloReply, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal, LevelReply,
-    MemberReply, PROTOCOL_VERSION, PeerHello, PeerIdentity, PeerRefusal, PositionsReply, Probe,
-    ProbeReply, Purpose, Reply, ValueUse,
+    Hello, HelloReply, LeaderReport, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal,
+    LevelReply, MemberReply, PROTOCOL_VERSION, PeerHello, PeerIdentity, PeerRefusal,
+    PositionsReply, Probe, ProbeReply, Purpose, Reply, ValueUse,
 };
 use crate::consensus::peer::snapshot_transfer::{SnapshotHeader, SnapshotReply};
 use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, MemberRefusal, MemberView};
@@ -649,6 +649,22 @@ fn warnings_encoding_is_stable() {
 }
 
 #[test]
+fn leader_report_encoding_is_stable() {
+    assert_encoding(&Call::LeaderReport, "13000000");
+    let report = LeaderReport {
+        stalled: [id(3)].into(),
+        is_commit_stalled: true,
+        failed_connections: [(id(2), [id(1)].into())].into(),
+    };
+    assert_encoding(
+        &Reply::LeaderReport(report),
+        "\
+        14000000 0100000000000000 0300000000000000 01 \
+        0100000000000000 0200000000000000 0100000000000000 0100000000000000",
+    );
+}
+
+#[test]
 fn cluster_status_encoding_is_stable() {
     assert_encoding(&Call::Cluster { left_ms: 5 }, "06000000 05000000");
     let member = MemberView {
@@ -663,6 +679,7 @@ fn cluster_status_encoding_is_stable() {
         leader: Some(id(1)),
         term: 2,
         members: BTreeMap::from([(id(1), member)]),
+        report: LeaderReport::default(),
     };
     assert_encoding(
         &Reply::Cluster(view),

@@ -9,7 +9,7 @@ use highwater_common::wire::ProblemCode;
 use tokio::time::{Instant, sleep};
 
 use super::{ClientSession, Failure};
-use crate::service::NotReady;
+use crate::service::{NotReady, Stall};
 
 /// How long a login or a health check waits for the node to recover. It covers a leader election.
 /// Test: `node_without_a_quorum_rejects_logins_and_closes_connections_that_check_it`.
@@ -43,6 +43,7 @@ impl ClientSession {
             | Err(
                 NotReady::Draining
                 | NotReady::DiskFull
+                | NotReady::Stalled(Stall::OwnLog)
                 | NotReady::Joining
                 | NotReady::VoterUnavailable
                 | NotReady::SharedPeerAddress,
@@ -56,9 +57,13 @@ impl ClientSession {
                 ProblemCode::NoLeader,
                 "the leader cannot connect to this node",
             ),
-            Err(NotReady::QuorumStalled) => (
+            Err(NotReady::Stalled(Stall::Disks)) => (
                 ProblemCode::NoLeader,
                 "too few voters can write to their disks",
+            ),
+            Err(NotReady::Stalled(Stall::Commits)) => (
+                ProblemCode::NoLeader,
+                "too few voters acknowledge log entries",
             ),
             Err(NotReady::Starting) => (ProblemCode::Starting, "this node is starting"),
             Err(NotReady::DiskStuck | NotReady::HistoryConflict) => (

@@ -25,16 +25,17 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
 pub(super) use self::heartbeats::Heartbeats;
 pub(crate) use self::lag_limit::LagLimit;
 pub(super) use self::lag_limit::StreamProgress;
-pub(super) use self::sender::{StreamItem, receive, send};
+pub(in crate::consensus) use self::sender::send;
+pub(super) use self::sender::{StreamItem, receive};
 
 use super::channel::write;
 use super::frame::{
-    Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, ping, tagged, untag,
+    Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, PING_BYTES_MAX,
+    next_request, ping, tagged, untag,
 };
 use super::handler::PeerService;
 use super::messages::PeerIdentity;
@@ -173,7 +174,7 @@ pub(super) async fn serve<S: PeerService>(
     };
     tokio::select! {
         ended = receiver.run() => ended,
-        ended = write(writer, frames, limits) => Err(io::Error::other(ended)),
+        ended = write(writer, frames, limits.silence) => Err(io::Error::other(ended)),
     }
 }
 
@@ -239,21 +240,19 @@ impl<S: PeerService> Receiver<S> {
             result = result => {
                 result.map(Event::Result).ok_or_else(|| io::Error::other("raft has stopped"))
             }
-            frame = timeout(self.limits.silence, self.reader.next()), if has_capacity => {
-                match frame {
-                    Ok(Some(frame)) => Ok(Event::Frame(frame?.freeze())),
-                    Ok(None) => Err(io::ErrorKind::UnexpectedEof.into()),
-                    Err(_elapsed) => Err(io::ErrorKind::TimedOut.into()),
-                }
+            frame = next_request(&mut self.reader, self.limits.silence), if has_capacity => {
+                frame.map(Event::Frame)
             }
         }
     }
 
     /// Replies to a ping, or decodes an append and passes it to Raft.
     async fn handle_frame(&mut self, frame: Bytes) -> io::Result<()> {
-        let (id, body) = untag(frame)?;
+        let (id, body) = untag(frame.clone())?;
         if id == PING {
-            return self.send(ping()).await;
+            // The padding lets the sender's path check cover both directions.
+            let is_echoed = frame.len() <= PING_BYTES_MAX;
+            return self.send(if is_echoed { frame } else { ping() }).await;
         }
         let append = codec::decode::<Append, FRAME_BYTES_MAX>(&body).map_err(invalid)?;
         let stream = append.stream;

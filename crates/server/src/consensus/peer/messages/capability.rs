@@ -12,6 +12,7 @@ pub(crate) enum Capability {
     Positions,
     Connectivity,
     Warnings,
+    LeaderReport,
 }
 
 /// The major and minor number of a release.
@@ -24,7 +25,7 @@ impl Capability {
             Self::Sentinel | Self::AutoPromote => (0, 3),
             Self::Positions => (0, 6),
             Self::Connectivity => (0, 8),
-            Self::Warnings => (0, 9),
+            Self::Warnings | Self::LeaderReport => (0, 9),
         }
     }
 
@@ -72,5 +73,6 @@ mod tests {
         assert_eq!(lacking(Capability::Positions), released[..5]);
         assert_eq!(lacking(Capability::Connectivity), released[..7]);
         assert_eq!(lacking(Capability::Warnings), released);
+        assert_eq!(lacking(Capability::LeaderReport), released);
     }
 }

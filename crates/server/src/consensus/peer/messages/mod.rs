@@ -29,7 +29,9 @@ pub(crate) use self::leader::{
     LeaderReply, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal, LevelReply, MemberReply,
 };
 pub(crate) use self::membership::{MemberChange, MemberChangeOutcome, MemberRefusal};
-pub(crate) use self::status::{ClusterView, Connectivity, LogStatus, MemberView, NodeStatus};
+pub(crate) use self::status::{
+    ClusterView, Connectivity, LeaderReport, LogStatus, MemberView, NodeStatus,
+};
 use crate::formats::{LeadershipFormat, LogIdFormat, VoteFormat};
 use crate::table::{BatchResult, FeatureLevel};
 use crate::telemetry::trace::Span;
@@ -123,6 +125,8 @@ pub(crate) enum Call {
     Connectivity,
     /// Requests the problems of the peer's host. Requires [`Capability::Warnings`].
     Warnings,
+    /// Requests the faults that the leader sees. Requires [`Capability::LeaderReport`].
+    LeaderReport,
 }
 
 /// The reply to a [`Call`].
@@ -177,6 +181,8 @@ pub(crate) enum Reply {
     Connectivity(Connectivity),
     /// Reply to [`Call::Warnings`].
     Warnings(Vec<Warning>),
+    /// Reply to [`Call::LeaderReport`].
+    LeaderReport(LeaderReport),
 }
 
 /// The result of a forwarded batch.

@@ -41,8 +41,20 @@ pub(crate) struct NodeStatus {
 pub(crate) struct Connectivity {
     /// Whether the node has connections in both directions with a quorum of the voters.
     pub(crate) is_connected_to_quorum: bool,
-    /// The members to which the node cannot connect.
+    /// The members to which the node cannot connect, or cannot send full-size packets.
     pub(crate) unreachable: BTreeSet<NodeId>,
+}
+
+/// The faults that the members' own status does not show. Only the leader knows which members
+/// acknowledge its entries, and only the leader reaches every available voter.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LeaderReport {
+    /// The members that have stopped acknowledging the entries that wait for them.
+    pub(crate) stalled: BTreeSet<NodeId>,
+    /// Whether entries wait for a commit that does not come.
+    pub(crate) is_commit_stalled: bool,
+    /// The running members to which others cannot connect, with those other members.
+    pub(crate) failed_connections: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
 /// The size of a node's log.
@@ -67,6 +79,10 @@ pub(crate) struct ClusterView {
     pub(crate) term: u64,
     /// All members.
     pub(crate) members: BTreeMap<NodeId, MemberView>,
+    /// The faults between the members. They travel in a call of their own, because earlier releases
+    /// know this message without them.
+    #[serde(skip)]
+    pub(crate) report: LeaderReport,
 }
 
 impl ClusterView {
@@ -77,6 +93,9 @@ impl ClusterView {
         };
         let leader = self.leader.and_then(|leader| self.members.get(&leader));
         let lag = leader.map_or(Lag::Unmeasured, |leader| {
+            if self.report.stalled.contains(&id) {
+                return Lag::Stalled;
+            }
             let retained = leader.status.as_ref().map(|status| status.log.entries);
             Lag::behind_leader(member.lag(), retained)
         });
@@ -91,7 +110,10 @@ impl ClusterView {
 
     /// Returns the voters of a membership in which exactly these nodes vote.
     pub(crate) fn as_voters(&self, ids: impl Iterator<Item = NodeId>) -> Voters {
-        ids.map(|id| (id.get(), self.failure(id))).collect()
+        let voters: Voters = ids.map(|id| (id.get(), self.failure(id))).collect();
+        let failed = self.report.failed_connections.iter();
+        let failed = failed.flat_map(|(to, from)| from.iter().map(|from| (from.get(), to.get())));
+        voters.with_connections(self.leader.map(NodeId::get), failed)
     }
 
     /// Returns a voter that is unavailable, if there is one.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use highwater_common::health::Failure;
 use highwater_common::wire::{
     ClusterBody, ClusterStatusBody, HostWarningBody, MemberBody, MemberRole,
     PeerConnectionFailureBody, PeerTlsFailureBody, TransferBody, TransferredBody,
@@ -18,7 +19,7 @@ use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{Options, Timeout, WriteOptions, WriteRequest};
 use crate::frontend::http::json::Object;
-use crate::service::{ClusterStatus, NotReady};
+use crate::service::{ClusterStatus, NotReady, Stall};
 use crate::types::{LogId, NodeId};
 
 #[derive(Debug, Deserialize)]
@@ -48,13 +49,17 @@ pub(crate) async fn show(
             reason: reason.clone(),
         });
     let peer_tls_failures = failures.collect();
-    let failures = status.connection_failures.iter();
+    let failures = status.view.report.failed_connections.iter();
     let failures = failures.map(|(node, sources)| PeerConnectionFailureBody {
         node: node.get(),
         unreachable_from: sources.iter().copied().map(NodeId::get).collect(),
     });
     let peer_connection_failures = failures.collect();
     let host_warnings = describe_warnings(&status);
+    let members = status.view.members.keys();
+    let stalled =
+        members.filter(|id| status.view.failure(**id) == Some(Failure::StalledReplication));
+    let stalled_members = stalled.map(|id| id.get()).collect();
     let restore_wait = status.restore_wait.as_ref();
     let restore_wait = restore_wait.map(|wait| format!("{wait}; {}", wait.advice()));
     let cluster = describe(status);
@@ -66,6 +71,7 @@ pub(crate) async fn show(
         peer_tls_failures,
         peer_connection_failures,
         host_warnings,
+        stalled_members,
     }))
 }
 
@@ -98,8 +104,8 @@ pub(crate) async fn live() -> &'static str {
     "ok\n"
 }
 
-/// Returns 200 if a request sent now would reach a leader with a quorum and this node's disk is
-/// healthy.
+/// Returns 200 if a request sent now would reach a leader that commits, and neither this node's disk
+/// nor its log is stalled.
 pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) {
     let reason = match api.handle().readiness() {
         Ok(()) => return (StatusCode::OK, "ok\n"),
@@ -112,7 +118,15 @@ pub(crate) async fn ready(State(api): State<Api>) -> (StatusCode, &'static str) 
         Err(NotReady::UnreachableFromLeader) => {
             "no leader: the leader cannot connect to this node\n"
         }
-        Err(NotReady::QuorumStalled) => "no quorum: too few voters can write to their disks\n",
+        Err(NotReady::Stalled(Stall::Disks)) => {
+            "no quorum: too few voters can write to their disks\n"
+        }
+        Err(NotReady::Stalled(Stall::Commits)) => {
+            "no quorum: too few voters acknowledge log entries\n"
+        }
+        Err(NotReady::Stalled(Stall::OwnLog)) => {
+            "replication stalled: this node acknowledges no log entries\n"
+        }
         Err(NotReady::DiskFull) => "disk full\n",
         Err(NotReady::Joining) => "joining\n",
         Err(NotReady::VoterUnavailable) => {

@@ -20,12 +20,15 @@ const shortened = (name) => name.length <= 32 ? name : `${name.slice(0, 20)}…$
 const nodes = (members) => `${members.length === 1 ? "Node" : "Nodes"} ${members.map(({ id }) => id).join(", ")}`;
 
 // Returns why a member is unavailable, or "" if it is available. This is the rule of the node and the commands, in health.rs.
-function failure({ reachable, disk, lag }, members) {
+function failure({ id, reachable, disk, lag }, members, unacknowledging) {
     if (reachable === false) {
         return "silent";
     }
     if (disk === "stuck") {
         return "stalled";
+    }
+    if (unacknowledging.includes(id)) {
+        return "unacknowledging";
     }
     const leader = members.find(({ role }) => role === "leader");
     if (!leader) {
@@ -37,9 +40,9 @@ function failure({ reachable, disk, lag }, members) {
 }
 
 // A leader can keep its role after it loses its quorum, so this counts the voters.
-export function voting({ members }) {
+export function voting({ members, stalled_members: unacknowledging = [] }) {
     const voters = members.filter(({ role }) => role !== "learner");
-    const having = (kind) => voters.filter((voter) => failure(voter, members) === kind);
+    const having = (kind) => voters.filter((voter) => failure(voter, members, unacknowledging) === kind);
     const quorum = Math.floor(voters.length / 2) + 1;
     return {
         voters,
@@ -62,12 +65,20 @@ export function hostWarnings({ host_warnings: warnings = [] }) {
     return warnings.map(({ node, message }) => `Node ${node}: ${message}.`).join(" ");
 }
 
+// Returns one sentence for each member whose replication is stalled.
+function replicationStalls({ stalled_members: ids = [] }) {
+    return ids.map((id) => `Node ${id} has stopped acknowledging log entries.`);
+}
+
 // Returns the reason why the cluster cannot grant ids, or "" if it can.
 export function outage(cluster) {
     if (cluster.restore_wait) {
         return `Leases fail: ${cluster.restore_wait}.`;
     }
     const { voters, silent, stalled, quorum, isCatchingUp, isLost } = voting(cluster);
+    if (isLost && 0 < replicationStalls(cluster).length) {
+        return `Quorum lost. ${replicationStalls(cluster).join(" ")} Leases fail until ${quorum} of ${voters.length} voters are available.`;
+    }
     if (isLost && isCatchingUp) {
         return `Quorum lost: a voter is still catching up. Leases wait until ${quorum} of ${voters.length} voters are available.`;
     }
@@ -93,7 +104,7 @@ export function health(cluster) {
         return ["warn", "Degraded"];
     }
     const isWell = (member) => member.reachable && member.disk === "fit" && !isSlow(member);
-    const isConnected = connectionFailures(cluster).length === 0;
+    const isConnected = connectionFailures(cluster).length === 0 && replicationStalls(cluster).length === 0;
     return cluster.members.every(isWell) && isConnected && !voting(cluster).isCatchingUp ? ["ok", "Healthy"] : ["warn", "Degraded"];
 }
 
@@ -115,6 +126,7 @@ export function loss(cluster) {
         silent.length && `${nodes(silent)} ${silent.length === 1 ? "is" : "are"} unreachable.`,
         stalled.length && `${nodes(stalled)} ${stalled.length === 1 ? "has a stalled disk" : "have stalled disks"}.`,
         isCatchingUp && "A voter is catching up.",
+        ...replicationStalls(cluster),
         ...connectionFailures(cluster),
     ].filter(Boolean);
     const answering = failures.join(" ") || `All ${voters.length} voters are reachable.`;

@@ -7,7 +7,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use highwater_common::health::Voters;
+use highwater_common::health::Members;
 use highwater_common::secrets::TokenSecret;
 use highwater_common::wire::ClusterBody;
 use tokio::sync::watch;
@@ -299,7 +299,7 @@ async fn wait_for_cluster(survey: &Survey, throttle: &mut LogThrottle) -> Cluste
 
 /// Returns whether the cluster has a leader and a quorum of available voters.
 fn has_quorum(status: &ClusterBody) -> bool {
-    status.leader.is_some() && Voters::of(&status.members).has_quorum()
+    status.leader.is_some() && Members::listed(&status.members).voters().has_quorum()
 }
 
 fn log_wait(throttle: &mut LogThrottle, error: &str) {

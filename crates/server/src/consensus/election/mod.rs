@@ -20,31 +20,29 @@
 //! starts or supports another election only after a silence of 4 times its own fsync. Fast disks lose
 //! no time, and a majority of them does not wait for a slow node. While a node waits, it measures
 //! its disk again, so one slow fsync or a pause of the process does not delay the next election.
-//! Likewise, a new leader allows its followers twice the duration of its election for the first
-//! commit before it expects a quorum.
 //!
-//! A leader without a quorum pauses its heartbeats, on and off, after about 1 s. A follower that it
-//! still reaches can then vote for another node. The leader itself votes only after openraft's
-//! lease of about 3 s has expired, which delays an election that needs its vote.
+//! A node that is not [fit to lead](RaftHandle::is_fit_to_lead) lets the others go first, for about
+//! 1 s. Small vote requests can pass where entries do not, and its log may be the longest, so it
+//! would otherwise win and fail to commit. It still campaigns as a last resort.
 //!
-//! A node with a hung disk still acknowledges heartbeats. A leader therefore also counts as without
-//! a quorum while its commits are stalled and a voter is silent, because that voter may complete
-//! a majority with working disks. If all voters respond, a majority of the disks is slow, and no other
-//! leader would commit sooner.
+//! `quorum_watch` has the leader's side: it gives way if it cannot commit.
 //!
 //! Invariant: this module only starts pre-votes, rejects candidates, pauses heartbeats, and ends
 //! the period in which Raft ignores candidates. Raft is safe under any such timing, and no read
 //! relies on a lease.
 
+mod quorum_watch;
+
 use std::time::Duration;
 
 use openraft::ServerState;
-use openraft::async_runtime::{Instant as _, WatchReceiver as _};
+use openraft::async_runtime::Instant as _;
 use openraft::errors::Fatal;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use rand::Rng as _;
 use tokio::time::{Instant, sleep_until};
 
+use self::quorum_watch::QuorumWatch;
 use super::handle::RaftHandle;
 use super::history::HistoryCheck;
 use crate::config::Timing;
@@ -52,9 +50,6 @@ use crate::config::Timing;
 use crate::injected_bugs::Bug;
 use crate::types::{LogId, TypeConfig, Vote};
 
-/// The time without a commit after which a leader's quorum counts as unable to write. It is the
-/// default timeout of a lease. A faster quorum still grants, and an election would need its disks too.
-const COMMIT_STALL: Duration = Duration::from_secs(5);
 /// The number of times that consecutive failed elections double the timeout. The wait never
 /// exceeds [`Timing::long_election`].
 const DOUBLINGS: u32 = 4;
@@ -63,7 +58,10 @@ const DOUBLINGS: u32 = 4;
 const ELECTION_FSYNCS: u32 = 4;
 /// The longest fsync that an election allows for. A slower disk cannot serve a lease in time.
 /// Test: `election_time_follows_the_fsync_up_to_the_limit`.
-const FSYNC_TIME_MAX: Duration = COMMIT_STALL;
+const FSYNC_TIME_MAX: Duration = Duration::from_secs(5);
+/// The silence, in maximum election timeouts, after which a node campaigns although it expects to be
+/// a poor leader. It leaves the other voters time for several rounds.
+const LAST_RESORT_TIMEOUTS: u32 = 5;
 
 /// The part of Raft's state that elections depend on.
 #[derive(Debug, Clone, Copy)]
@@ -136,28 +134,19 @@ impl VoteState {
         (fsync.min(FSYNC_TIME_MAX) * ELECTION_FSYNCS).saturating_sub(self.silence)
     }
 
+    /// Returns whether this node leaves the next election to voters that are fit to lead.
+    fn defers_to_others(&self, handle: &RaftHandle) -> bool {
+        #[cfg(test)]
+        if Bug::UnfitCandidateFirst.is_injected() {
+            return false;
+        }
+        let limit = handle.timing().election_max() * LAST_RESORT_TIMEOUTS;
+        self.silence < limit && !handle.is_fit_to_lead()
+    }
+
     /// Returns the reply that rejects a candidate.
     fn rejection(&self) -> VoteResponse<TypeConfig> {
         VoteResponse::new(self.vote, self.last_log_id, false)
-    }
-
-    /// Returns whether this node is a leader that has lost its quorum, or whose quorum cannot write
-    /// while another one might.
-    fn is_without_quorum(&self, handle: &RaftHandle, commits: Commits) -> bool {
-        if !self.is_leader {
-            return false;
-        }
-        if commits == Commits::Advancing {
-            return false;
-        }
-        if !handle.has_leader_contact() {
-            return true;
-        }
-        #[cfg(test)]
-        if Bug::StalledLeaderKept.is_injected() {
-            return false;
-        }
-        commits == Commits::Stalled && has_silent_voter(handle)
     }
 
     /// Returns this node's place among the voters that may replace the leader. The highest id comes
@@ -187,130 +176,6 @@ impl VoteState {
             handle.raft().handle_transfer_leader(request).await?.ok();
         }
         Ok(())
-    }
-}
-
-/// A leader's commits since the previous check.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Commits {
-    Advancing,
-    /// Nothing was committed, but the log is idle or the disks may only be slow.
-    Waiting,
-    /// An entry has waited for `COMMIT_STALL`.
-    Stalled,
-}
-
-/// Follows the commit index from one check to the next.
-#[derive(Debug, Default)]
-struct CommitWatch {
-    committed: Option<LogId>,
-    pending_since: Option<Instant>,
-}
-
-impl CommitWatch {
-    fn observe(&mut self, state: &VoteState) -> Commits {
-        if self.committed != state.committed {
-            self.committed = state.committed;
-            self.pending_since = None;
-            return Commits::Advancing;
-        }
-        // `None` is an empty log, which is below every log id.
-        let has_uncommitted = state.committed < state.last_log_id;
-        if !state.is_leader || !has_uncommitted {
-            self.pending_since = None;
-            return Commits::Waiting;
-        }
-        let since = self.pending_since.get_or_insert_with(Instant::now);
-        if since.elapsed() < COMMIT_STALL {
-            return Commits::Waiting;
-        }
-        Commits::Stalled
-    }
-}
-
-/// This node's progress from its candidacy to the time at which it expects a quorum.
-#[derive(Debug, Clone, Copy, Default)]
-enum Campaign {
-    #[default]
-    None,
-    Running {
-        vote: Vote,
-        since: Instant,
-    },
-    Won {
-        quorum_due: Instant,
-    },
-}
-
-impl Campaign {
-    fn observe(&mut self, state: &VoteState) {
-        let now = Instant::now();
-        let is_winner = |vote: Vote| state.is_leader && vote.leader_id() == state.vote.leader_id();
-        *self = match *self {
-            _ if state.is_election_complete() => Self::None,
-            // The voters needed this long for one fsync, and the first commit needs two more.
-            Self::Running { vote, since } if is_winner(vote) => Self::Won {
-                quorum_due: now + (now - since).min(FSYNC_TIME_MAX * 2) * 2,
-            },
-            _ if state.is_leader => *self,
-            _ if state.vote.is_committed() => Self::None,
-            Self::Running { vote, .. } if vote == state.vote => *self,
-            _ => Self::Running {
-                vote: state.vote,
-                since: now,
-            },
-        };
-    }
-
-    /// Returns whether this node has won so recently that its followers may still be writing.
-    fn awaits_followers(self) -> bool {
-        matches!(self, Self::Won { quorum_due } if Instant::now() < quorum_due)
-    }
-}
-
-/// A leader's quorum, followed from one check to the next.
-#[derive(Debug, Default)]
-struct QuorumWatch {
-    campaign: Campaign,
-    commits: CommitWatch,
-    /// When this node became a leader without a quorum, if it is one.
-    lost_at: Option<Instant>,
-    pauses_heartbeats: bool,
-}
-
-impl QuorumWatch {
-    fn observe(&mut self, handle: &RaftHandle, state: &VoteState, timing: Timing) {
-        let commits = self.commits.observe(state);
-        self.campaign.observe(state);
-        if self.campaign.awaits_followers() || !state.is_without_quorum(handle, commits) {
-            if self.lost_at.is_some() && state.is_leader {
-                tracing::debug!(?commits, "this leader has a working quorum");
-            }
-            self.lost_at = None;
-            self.pauses_heartbeats = false;
-            return;
-        }
-        if self.lost_at.is_none() {
-            tracing::debug!(
-                ?commits,
-                is_acknowledged = handle.has_leader_contact(),
-                "this leader has no working quorum"
-            );
-        }
-        let without_quorum = self.lost_at.get_or_insert_with(Instant::now).elapsed();
-        let pauses = pauses_heartbeats(without_quorum, timing);
-        if pauses == self.pauses_heartbeats {
-            return;
-        }
-        self.pauses_heartbeats = pauses;
-        if pauses {
-            tracing::debug!(
-                ?without_quorum,
-                "pausing heartbeats so that followers can elect another leader"
-            );
-        } else {
-            tracing::debug!(?without_quorum, "resuming heartbeats to find a quorum");
-        }
     }
 }
 
@@ -394,10 +259,12 @@ pub(super) async fn run_timer(handle: &RaftHandle) -> Result<(), Fatal<TypeConfi
         let timing = handle.timing();
         quorum_watch.observe(handle, &state, timing);
         let switches = handle.raft().runtime_config();
-        switches.heartbeat(!quorum_watch.pauses_heartbeats);
+        switches.heartbeat(!quorum_watch.pauses_heartbeats());
         // openraft's timer runs during the fsync of a vote, and would interrupt a slow election.
         switches.elect(state.elects_itself(handle));
         let mut wait = match state.lease_left(handle, Some(timer.started)) {
+            // Nothing wakes this task when a link opens.
+            Some(Duration::ZERO) | None if state.defers_to_others(handle) => timing.heartbeat(),
             Some(Duration::ZERO) => {
                 let rank = state.rank(handle);
                 if timer.turns.is_none() {
@@ -477,28 +344,6 @@ fn log_pre_vote(state: &VoteState, timer: &Timer) {
         terms_without_leader = timer.elections,
         "starting a pre-vote"
     );
-}
-
-/// Returns whether another voter has not acknowledged this leader within the maximum election
-/// timeout.
-fn has_silent_voter(handle: &RaftHandle) -> bool {
-    let limit = handle.timing().election_max();
-    let metrics = handle.raft().metrics();
-    let metrics = metrics.borrow_watched();
-    let silence = |voter| Some(metrics.heartbeat.as_ref()?.get(&voter)?.as_ref()?.elapsed());
-    let voters = metrics.membership_config.membership().voter_ids();
-    voters
-        .filter(|voter| *voter != handle.node())
-        .any(|voter| silence(voter).is_none_or(|silence| limit <= silence))
-}
-
-/// Returns whether a leader that has had no quorum for this long sends no heartbeats. It alternates:
-/// a pause lets the followers that it still reaches vote for another node, and the heartbeats in
-/// between find a quorum that has returned.
-fn pauses_heartbeats(without_quorum: Duration, timing: Timing) -> bool {
-    // Longer than a follower of release 0.1.0 waits before it starts an election.
-    let period = timing.election_max() * 3;
-    without_quorum.as_millis() / period.as_millis().max(1) % 2 == 1
 }
 
 /// A node's place in the order in which followers start their pre-votes.
@@ -610,16 +455,6 @@ impl Timer {
 mod tests {
     use super::*;
     use crate::types::NodeId;
-
-    #[test]
-    fn leader_without_a_quorum_alternates_heartbeats_and_pauses() {
-        let pauses = |millis| pauses_heartbeats(Duration::from_millis(millis), Timing::default());
-
-        assert_eq!(
-            [0, 719, 720, 1_439, 1_440].map(pauses),
-            [false, false, true, true, false]
-        );
-    }
 
     #[test]
     fn election_time_follows_the_fsync_up_to_the_limit() {
