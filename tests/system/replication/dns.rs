@@ -127,6 +127,12 @@ async fn cluster_forms_and_fails_over_while_dns_is_slow_or_down() {
     zone.lock().unwrap().is_slow = false;
     wait_for_status("the cluster is healthy", |it| it.starts_with("healthy")).await;
 
+    // No node needs a new connection now, and the warning still appears.
+    zone.lock().unwrap().is_slow = true;
+    wait_for_status(warning, |it| it.contains(warning)).await;
+    zone.lock().unwrap().is_slow = false;
+    wait_for_status("the cluster is healthy", |it| it.starts_with("healthy")).await;
+
     // Every name disappears, and the node that is most likely the leader crashes.
     zone.lock().unwrap().hosts = [None; 3];
     first.kill().await;

@@ -216,8 +216,11 @@ impl Resolver {
         })
     }
 
-    /// Starts a lookup of a host name, unless one is in flight.
+    /// Starts a lookup of a host name, unless one is in flight or the host is an IP address.
     pub fn refresh(&self, name: &str) {
+        if parse_ip(name, 0).is_some() {
+            return;
+        }
         // A name for which there is no room has no record to refresh.
         drop(self.request(name));
     }

@@ -1,7 +1,8 @@
 //! Warns while the lookups of the members' host names fail or are slow.
 //!
-//! A connected node looks up no name. It therefore repeats a lookup that has failed or was slow, so
-//! that the warning ends when DNS has recovered.
+//! A connected node needs no lookup, but a restarted one does. Each node therefore repeats its lookups
+//! in the background, so that an operator learns of a fault before a restart. It repeats a failed or
+//! slow lookup sooner, so that the warning ends when DNS has recovered.
 
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use crate::types::{Member, NodeId};
 
 /// The interval between checks, and between repeated lookups of a name.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of checks from one lookup of a healthy name to the next.
+const CHECKS_PER_LOOKUP: u64 = 5;
 
 /// A member whose host name does not resolve promptly.
 #[derive(Debug)]
@@ -29,9 +32,10 @@ impl Monitor {
     /// Keeps this node's warning about DNS up to date. Runs until the node stops.
     pub(crate) async fn warn_about_dns(&self) {
         let warnings = &self.handle.metrics().warnings;
-        loop {
+        for check in 1_u64.. {
             sleep(CHECK_INTERVAL).await;
-            let findings: Vec<Finding> = (self.handle.membership().nodes())
+            let membership = self.handle.membership();
+            let findings: Vec<Finding> = (membership.nodes())
                 .filter_map(|(id, member)| self.check_name(*id, member))
                 .collect();
             match warning(&findings) {
@@ -40,6 +44,14 @@ impl Monitor {
             }
             for finding in &findings {
                 host::resolver().refresh(&finding.trouble.error.name);
+            }
+            if check.is_multiple_of(CHECKS_PER_LOOKUP) && !host::is_simulated() {
+                for (_, member) in membership
+                    .nodes()
+                    .filter(|(id, _)| **id != self.handle.node())
+                {
+                    host::resolver().refresh(member.peer.host());
+                }
             }
         }
     }
