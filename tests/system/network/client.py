@@ -28,7 +28,6 @@ class Size(Enum):
 
 
 IDLE: tuple[Size, ...] = ()
-SINGLES = (Size.SINGLE,)
 MIXED = (Size.SINGLE, Size.LARGE)
 
 

@@ -11,7 +11,7 @@ from datetime import datetime, timezone
 from functools import partial
 
 import topology
-from client import IDLE, LEASE_TIMEOUT, MIXED, SEQUENCE, SINGLES, Load, Size, call, metrics, repeated_id
+from client import LEASE_TIMEOUT, MIXED, SEQUENCE, Load, Size, call, metrics, repeated_id
 from faults import Down, Fault, Loss, lasting, of_kind
 from model import Model
 from name_servers import NameServers
@@ -132,27 +132,19 @@ class Trial:
             for size in Size:
                 self.expect_grant(Property.EVERY_NODE, [node], size, now, max(now, all_from) + GRANT_TIMEOUT)
 
-    def end_large_batches(self) -> None:
-        """Limits the load to single leases while `status` is checked.
-
-        A black hole on a link that has carried no entry yet is invisible, so `status` vouches only for single leases.
-        """
-        if self.load.sizes != IDLE:
-            self.load.sizes = SINGLES
-
     def expect_promised_grant(self, violated: Property, groups: Sequence[Sequence[int]], timeout: float) -> None:
-        """Checks that some node in each group grants a single lease from now on."""
+        """Checks that some node in each group grants requests of both sizes from now on."""
         now = time.monotonic()
-        self.load.sizes = SINGLES
+        self.load.sizes = MIXED
         if any(fault.percent < 100 for fault in of_kind(Loss, self.faults)):
             timeout = RANDOM_LOSS_TIMEOUT
         for group in groups:
-            self.expect_grant(violated, group, Size.SINGLE, now, now + timeout)
+            for size in Size:
+                self.expect_grant(violated, group, size, now, now + timeout)
 
     def check_health_report(self) -> None:
         """Checks that every node grants if any node reports a healthy cluster."""
         self.hold(STATUS_SECONDS)
-        self.end_large_batches()
         with ThreadPoolExecutor() as pool:
             reports = list(pool.map(lambda node: self.status(node, "--check"), self.model.running()))
         for node, (_, text) in zip(self.model.running(), reports):
@@ -166,7 +158,6 @@ class Trial:
         Returns the faults that it has added.
         """
         self.hold(STATUS_SECONDS)
-        self.end_large_batches()
         running = self.model.running()
         candidates = [node for node in candidates if node in running]
         # An operator runs the command on the host that is about to stop.
