@@ -28,6 +28,8 @@ pub enum Lag {
     Entries(u64),
     /// The member lacks entries that the leader has purged, so it must install a snapshot.
     Snapshot,
+    /// The member lacks an entry that has waited for seconds, however few entries it lacks.
+    Overdue,
     /// The member has stopped acknowledging the entries that wait for it, however few they are.
     Stalled,
 }
@@ -72,7 +74,7 @@ impl Failure {
         match lag {
             Lag::Unmeasured | Lag::Entries(..=LAG_MAX) => None,
             Lag::Stalled => Some(Self::StalledReplication),
-            Lag::Unknown | Lag::Entries(_) | Lag::Snapshot => Some(Self::CatchingUp),
+            Lag::Unknown | Lag::Entries(_) | Lag::Snapshot | Lag::Overdue => Some(Self::CatchingUp),
         }
     }
 
@@ -93,6 +95,7 @@ pub struct Members<'a> {
     /// All members, including learners.
     pub list: &'a [MemberBody],
     stalled: &'a [u64],
+    lagging: &'a [u64],
     failed_connections: &'a [PeerConnectionFailureBody],
 }
 
@@ -102,6 +105,7 @@ impl<'a> Members<'a> {
         Self {
             list: &status.cluster.members,
             stalled: &status.stalled_members,
+            lagging: &status.lagging_members,
             failed_connections: &status.peer_connection_failures,
         }
     }
@@ -112,6 +116,7 @@ impl<'a> Members<'a> {
         Self {
             list,
             stalled: &[],
+            lagging: &[],
             failed_connections: &[],
         }
     }
@@ -124,6 +129,7 @@ impl<'a> Members<'a> {
         let lag = match self.leader() {
             None => Lag::Unmeasured,
             Some(_) if self.stalled.contains(&member.id) => Lag::Stalled,
+            Some(_) if self.lagging.contains(&member.id) => Lag::Overdue,
             Some(leader) => Lag::behind_leader(member.lag, leader.log_entries),
         };
         Failure::of(disk, lag)
@@ -306,6 +312,7 @@ mod tests {
             (Some(Full), Lag::Entries(0), None),
             (None, Lag::Entries(0), Some(Unreachable)),
             (Some(Stuck), Lag::Entries(0), Some(StalledDisk)),
+            (Some(Fit), Lag::Overdue, Some(CatchingUp)),
             (Some(Stuck), Lag::Stalled, Some(StalledDisk)),
             (Some(Fit), Lag::Stalled, Some(StalledReplication)),
             (Some(Fit), Lag::Entries(LAG_MAX + 1), Some(CatchingUp)),

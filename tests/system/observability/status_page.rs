@@ -211,6 +211,7 @@ async fn assert_page_counts_voters_as_the_node_does(page: &mut Page, url: &str) 
         ("lag", json!(LAG_MAX), 2 * LAG_MAX),
         ("lag", json!(LAG_MAX + 1), 2 * LAG_MAX),
         ("stalled_members", Value::Null, 9),
+        ("lagging_members", Value::Null, 9),
     ] {
         let mut body: Value = serde_json::from_str(&status.text).unwrap();
         for member in body["members"].as_array_mut().unwrap() {
@@ -220,7 +221,7 @@ async fn assert_page_counts_voters_as_the_node_does(page: &mut Page, url: &str) 
                 member[field] = value.clone();
             }
         }
-        if field == "stalled_members" {
+        if field.ends_with("_members") {
             body[field] = json!([1, 2, 3]);
         }
         let parsed: ClusterStatusBody = serde_json::from_value(body.clone()).unwrap();

@@ -37,6 +37,9 @@ pub struct ClusterStatusBody {
     /// for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stalled_members: Vec<u64>,
+    /// The ids of the members that are catching up, and lack a log entry that has waited for 5 seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lagging_members: Vec<u64>,
 }
 
 #[cfg(feature = "test-util")]
@@ -50,6 +53,7 @@ impl From<ClusterBody> for ClusterStatusBody {
             peer_connection_failures: Vec::new(),
             host_warnings: Vec::new(),
             stalled_members: Vec::new(),
+            lagging_members: Vec::new(),
         }
     }
 }

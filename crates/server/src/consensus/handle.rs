@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::mem;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
@@ -60,6 +60,8 @@ pub(crate) struct RaftHandle {
     last_append: LastEvent,
     last_stall: LastEvent,
     replication_watch: ReplicationWatch,
+    /// The members that reported in the latest poll that they are not connected to a quorum.
+    disconnected: Mutex<BTreeSet<NodeId>>,
     vote_seen: Mutex<VoteSeen>,
     reported_leader: Mutex<Option<ReportedLeader>>,
 }
@@ -107,6 +109,7 @@ impl RaftHandle {
             last_append: LastEvent::default(),
             last_stall: LastEvent::default(),
             replication_watch: ReplicationWatch::default(),
+            disconnected: Mutex::default(),
             vote_seen: Mutex::new(VoteSeen {
                 vote: None,
                 since: Instant::now(),
@@ -175,6 +178,11 @@ impl RaftHandle {
     /// Returns the observations from which this node judges replication.
     pub(super) fn replication_watch(&self) -> &ReplicationWatch {
         &self.replication_watch
+    }
+
+    /// Returns the members that reported in the latest poll that they are not connected to a quorum.
+    pub(super) fn disconnected(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
+        self.disconnected.lock().ignore_poison()
     }
 
     /// Returns this node's vote from Raft's metrics, which may lag behind the Raft core.

@@ -5,12 +5,14 @@
 //! *stalled* if it does not move while entries wait: each member's last acknowledged entry, and the
 //! commit index.
 //!
-//! A slow member is not stalled as long as it acknowledges anything or receives a snapshot.
+//! A slow member is not stalled as long as it acknowledges anything or receives a snapshot. It is
+//! *lagging* while it lacks an entry that has waited for as long as a stall takes.
 //!
 //! Invariant: these facts decide readiness, status and the choice of a leader. No guarantee of
 //! safety depends on them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -78,10 +80,13 @@ struct Standstills {
     leadership: Option<Leadership>,
     commit: Standstill,
     members: BTreeMap<NodeId, Standstill>,
+    /// The end of the log at the latest checks, oldest first. They span `STALL_INTERVALS`.
+    log_ends: VecDeque<u64>,
 }
 
 impl Standstills {
-    fn check(&mut self, now: &Positions, receiving_snapshot: &BTreeSet<NodeId>) {
+    /// Updates the standstills. Those of the `excused` members start again.
+    fn check(&mut self, now: &Positions, excused: &BTreeSet<NodeId>) {
         if self.leadership != Some(now.leadership) {
             *self = Self {
                 leadership: Some(now.leadership),
@@ -90,12 +95,34 @@ impl Standstills {
         }
         self.commit = self.commit.after_check(now.committed, now.last);
         let members = now.matched.iter();
-        let members = members.filter(|(id, _)| !receiving_snapshot.contains(id));
+        let members = members.filter(|(id, _)| !excused.contains(id));
         let members = members.map(|(id, matched)| {
             let before = self.members.get(id).copied().unwrap_or_default();
             (*id, before.after_check(*matched, now.last))
         });
         self.members = members.collect();
+        if self.overdue_entry().is_some() {
+            self.log_ends.pop_front();
+        }
+        self.log_ends.extend(now.last);
+    }
+
+    /// Returns the end that the log had `STALL_INTERVALS` ago, if this leadership is that old.
+    fn overdue_entry(&self) -> Option<u64> {
+        let checks = u32::try_from(self.log_ends.len()).unwrap_or(u32::MAX);
+        self.log_ends
+            .front()
+            .copied()
+            .filter(|_| checks > STALL_INTERVALS)
+    }
+
+    fn lagging_members(&self, now: &Positions) -> BTreeSet<NodeId> {
+        let overdue = self.overdue_entry();
+        let lagging = now
+            .matched
+            .iter()
+            .filter(|(_, matched)| **matched < overdue);
+        lagging.map(|(id, _)| *id).collect()
     }
 
     fn stalled_members(&self, now: &Positions, unlinked: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
@@ -162,6 +189,8 @@ impl ReplicationWatch {
 pub(super) struct Replication {
     /// The members that have stopped acknowledging the entries that wait for them.
     pub(super) stalled: BTreeSet<NodeId>,
+    /// The members that lack an entry which has waited for seconds.
+    pub(super) lagging: BTreeSet<NodeId>,
     pub(super) commits: Commits,
 }
 
@@ -181,15 +210,21 @@ pub(super) enum Commits {
 impl RaftHandle {
     /// Checks the positions whenever this node is the leader. Runs until the node stops.
     pub(super) async fn watch_replication(self: Arc<Self>) {
+        let mut down = BTreeSet::new();
         loop {
             sleep(CHECK_INTERVAL).await;
+            let reachability = self.peers().reachability().into_iter();
+            let down_now = reachability.filter_map(|(id, is_up)| (!is_up).then_some(id));
+            let was_down = mem::replace(&mut down, down_now.collect());
             let Some(positions) = self.positions() else {
                 continue;
             };
             // A transfer over a failed path makes no progress, although it has not timed out yet.
             let receiving = &self.peers().receiving_snapshot() & &self.peers().linked();
+            // A member that has just returned has had no time to acknowledge anything.
+            let returned = &was_down - &down;
             let mut standstills = self.replication_watch().standstills();
-            standstills.check(&positions, &receiving);
+            standstills.check(&positions, &(&receiving | &returned));
         }
     }
 
@@ -204,10 +239,17 @@ impl RaftHandle {
             return Replication::default();
         }
         let stalled = standstills.stalled_members(&now, &unlinked);
+        let mut lagging = standstills.lagging_members(&now);
+        // The leader has every entry, even if its disk is behind.
+        lagging.remove(&self.node());
         let commit = standstills.commit;
         drop(standstills);
         let commits = self.judge_commits(&now, commit, &stalled);
-        Replication { stalled, commits }
+        Replication {
+            stalled,
+            lagging,
+            commits,
+        }
     }
 
     fn judge_commits(
@@ -305,6 +347,20 @@ mod tests {
         assert_eq!(first_stall(idle, &[FOLLOWER], &[]), None);
         assert_eq!(first_stall(slow, &[], &[]), None);
         assert_eq!(first_stall(far_behind, &[], &[FOLLOWER]), None);
+    }
+
+    #[test]
+    fn member_is_lagging_while_it_lacks_an_entry_from_5_seconds_ago() {
+        let is_lagging = |checks_behind: u64| {
+            let mut standstills = Standstills::default();
+            let at_check = |check: u64| positions(1, check.saturating_sub(checks_behind), check);
+            for check in 1..=30 {
+                standstills.check(&at_check(check), &BTreeSet::new());
+            }
+            !standstills.lagging_members(&at_check(30)).is_empty()
+        };
+
+        assert_eq!([0, 10, 11].map(is_lagging), [false, false, true]);
     }
 
     #[test]

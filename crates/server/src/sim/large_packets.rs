@@ -21,7 +21,7 @@ const HIDDEN_LIMIT: usize = 3_000;
 /// Longer than a leader takes to detect a stall and to give way.
 const GIVE_WAY_TIME: Duration = Duration::from_secs(8);
 /// Longer than a node takes to report a stall or a failed path.
-const REPORT_MS: u64 = 7_500;
+const REPORT_MS: u64 = 10_000;
 
 /// Loses the packets above `limit` between each node of `one` and each node of `other`.
 fn limit_packets(one: &[u64], other: &[u64], limit: usize) {
@@ -187,8 +187,13 @@ fn cluster_whose_entries_are_all_small_keeps_granting_and_electing() {
             cluster.run_idle_ms(230);
         }
         assert_eq!(cluster.leadership(), leadership);
-        cluster.board.record_stopped(leader);
-        cluster.kill(name(leader));
-        assert!(cluster.all_grant_within(&followers, Duration::from_secs(2)));
+        let successor = followers[0];
+        let operator = workers::client([leader].into_iter());
+        cluster.run_client(async move { operator.transfer_leader(Some(successor)).await.unwrap() });
+
+        cluster.board.record_stopped(successor);
+        cluster.kill(name(successor));
+        // No candidate waits for a better one.
+        assert!(cluster.all_grant_within(&[leader, followers[1]], Duration::from_millis(200)));
     });
 }

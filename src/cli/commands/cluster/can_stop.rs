@@ -6,7 +6,7 @@ use highwater_common::wire::{ClusterStatusBody, MemberDisk, MemberRole};
 use serde::Serialize;
 
 use crate::cli::error::Exit;
-use crate::cli::health::{Health, connection_problems, tls_problems};
+use crate::cli::health::{Health, connection_problems, host_problem, tls_problems};
 
 /// The decision and the vote count behind it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -93,7 +93,10 @@ fn evaluate(node: u64, status: &ClusterStatusBody) -> (bool, String) {
         return (false, reason);
     }
     if !voters.can_lose(node) {
-        let problems = connection_problems(status).join("; ");
+        // A warning about the MTU or DNS gives the cause.
+        let warnings = status.host_warnings.iter().map(host_problem);
+        let problems: Vec<String> = warnings.chain(connection_problems(status)).collect();
+        let problems = problems.join("; ");
         return (
             false,
             format!("no connected quorum would remain; {problems}"),

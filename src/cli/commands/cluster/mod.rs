@@ -124,7 +124,7 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             let pin = connect.pin();
             pin.warn_of_mismatch(&status.cluster.cluster, output);
             let health = Health::of(&status).with_restore_wait(&status);
-            let health = health.with_connections(&status).with_host_warnings(&status);
+            let health = health.with_host_warnings(&status).with_connections(&status);
             if *check {
                 let health = health.with_restore(status.restore.as_ref());
                 let health = health.with_tls(&status);

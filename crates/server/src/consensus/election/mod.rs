@@ -21,7 +21,7 @@
 //! no time, and a majority of them does not wait for a slow node. While a node waits, it measures
 //! its disk again, so one slow fsync or a pause of the process does not delay the next election.
 //!
-//! A node that is not [fit to lead](RaftHandle::is_fit_to_lead) lets the others go first, for about
+//! A node that is not [fit to lead](RaftHandle::is_fit_to_lead) lets those that may be fit go first, for about
 //! 1 s. Small vote requests can pass where entries do not, and its log may be the longest, so it
 //! would otherwise win and fail to commit. It still campaigns as a last resort.
 //!
@@ -141,7 +141,21 @@ impl VoteState {
             return false;
         }
         let limit = handle.timing().election_max() * LAST_RESORT_TIMEOUTS;
-        self.silence < limit && !handle.is_fit_to_lead()
+        if self.silence >= limit || handle.is_fit_to_lead() {
+            return false;
+        }
+        // If the same fault affects every candidate, waiting only delays the failover.
+        let leader = self
+            .vote
+            .is_committed()
+            .then(|| self.vote.leader_id().node_id);
+        let disconnected = handle.disconnected().clone();
+        handle.raft().voter_ids().any(|voter| {
+            voter != handle.node()
+                && Some(voter) != leader
+                && !handle.peers().crashes().has_crashed(voter)
+                && !disconnected.contains(&voter)
+        })
     }
 
     /// Returns the reply that rejects a candidate.

@@ -34,6 +34,14 @@ struct Pause<'a> {
     until: Instant,
 }
 
+/// The condition that a successor must meet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Available,
+    /// It must also be connected to a quorum.
+    Connected,
+}
+
 /// The reason why a voter cannot lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Obstacle {
@@ -101,13 +109,25 @@ impl LeaderTransfer {
     ) -> Result<Successor<'_>, TransferError> {
         let candidates = self.candidates(to)?;
         let pause = OnceCell::new();
-        let (id, member, last) = self.first_prepared(&candidates, &pause).await?;
+        let need = match to {
+            // The named voter cannot be worse than a leader whose own path checks fail.
+            Some(to) if self.shares_mtu_fault_with(to) => Need::Available,
+            _ => Need::Connected,
+        };
+        let (id, member, last) = self.first_prepared(&candidates, need, &pause).await?;
         Ok(Successor {
             id,
             member: member.clone(),
             last,
             _pause: pause,
         })
+    }
+
+    fn shares_mtu_fault_with(&self, id: NodeId) -> bool {
+        let peers = self.handle.peers();
+        !self.handle.reaches_quorum()
+            && peers.losing_large_packets().contains(&id)
+            && peers.callers().contains(id)
     }
 
     /// Returns `to`, or all other voters, with their addresses.
@@ -132,11 +152,13 @@ impl LeaderTransfer {
     async fn first_prepared<'a, 'c>(
         &'a self,
         candidates: &'c BTreeMap<NodeId, Member>,
+        need: Need,
         pause: &OnceCell<Pause<'a>>,
     ) -> Result<(NodeId, &'c Member, Option<LogId>), TransferError> {
         let mut preparations = FuturesUnordered::new();
         for (id, member) in candidates {
-            preparations.push(async move { (*id, member, self.prepare(*id, member, pause).await) });
+            preparations
+                .push(async move { (*id, member, self.prepare(*id, member, need, pause).await) });
         }
         let mut obstacles = BTreeMap::new();
         while let Some((peer, member, preparation)) = preparations.next().await {
@@ -167,11 +189,12 @@ impl LeaderTransfer {
         &'a self,
         id: NodeId,
         member: &Member,
+        need: Need,
         pause: &OnceCell<Pause<'a>>,
     ) -> Preparation {
         let within = self.handle.timing().election_max();
         let recent = self.last_entry();
-        let eligible = self.wait_until_eligible(id, member, Instant::now() + within);
+        let eligible = self.wait_until_eligible(id, member, need, Instant::now() + within);
         if let Err(obstacle) = eligible.await {
             return Preparation::Ineligible(obstacle);
         }
@@ -202,11 +225,12 @@ impl LeaderTransfer {
         &self,
         id: NodeId,
         member: &Member,
+        need: Need,
         until: Instant,
     ) -> Result<(), Obstacle> {
         loop {
             let retry_at = Instant::now() + self.handle.timing().reply_time();
-            let result = self.check_eligible(id, member, until).await;
+            let result = self.check_eligible(id, member, need, until).await;
             if !result.is_err_and(Obstacle::is_transient) || retry_at.max(Instant::now()) >= until {
                 return result;
             }
@@ -215,17 +239,21 @@ impl LeaderTransfer {
         }
     }
 
-    /// Checks whether a voter is available, has free space and is connected to a quorum.
+    /// Checks whether a voter is available, has free space and meets `need`.
     async fn check_eligible(
         &self,
         id: NodeId,
         member: &Member,
+        need: Need,
         deadline: Instant,
     ) -> Result<(), Obstacle> {
         let silent = Obstacle::Unavailable(Failure::Unreachable);
         let status = self.handle.status_of(id, member, deadline).await;
         let status = status.ok_or(silent)?;
         self.check_available(id, status.disk)?;
+        if need == Need::Available {
+            return Ok(());
+        }
         let is_connected = if status.supports(Capability::Connectivity) {
             let connectivity = self.handle.connectivity_of(id, member, deadline).await;
             connectivity.ok_or(silent)?.is_connected_to_quorum

@@ -74,8 +74,10 @@ impl Monitor {
             let connectivity = self.handle.connectivity_of(*id, &view.member, deadline);
             Some((*id, connectivity.await?))
         });
-        let reports = join_all(queries).await.into_iter().flatten();
-        let failed = reports.flat_map(|(from, connectivity)| {
+        let reports: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
+        let disconnected = reports.iter().filter(|(_, it)| !it.is_connected_to_quorum);
+        *self.handle.disconnected() = disconnected.map(|(id, _)| *id).collect();
+        let failed = reports.into_iter().flat_map(|(from, connectivity)| {
             let unreachable = connectivity.unreachable.into_iter();
             unreachable.map(move |to| Direction { from, to })
         });

@@ -54,6 +54,7 @@ impl Monitor {
         let replication = self.handle.replication();
         LeaderReport {
             stalled: replication.stalled,
+            lagging: replication.lagging,
             is_commit_stalled: replication.commits != Commits::Working,
             failed_connections: self.connection_failures(),
         }

@@ -2,8 +2,9 @@
 //! callers do not wait for a peer that is down.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
@@ -38,6 +39,9 @@ const FIRST_REDIAL: Duration = Duration::from_millis(1);
 /// The number of comparisons that a peer must close without a reply to be taken for an older
 /// release. The network can close one too.
 const COMPARISON_ATTEMPTS: u32 = 2;
+
+/// The number of consecutive failed path checks that point to the MTU. A congested link can delay one.
+const FAILED_PATH_CHECKS: u32 = 3;
 
 /// The number of consecutive short connections from which a link no longer logs each one.
 const FLAPS_LOGGED: u32 = 3;
@@ -97,8 +101,8 @@ struct Target {
     occupant: Mutex<Occupant>,
     /// Ends the pause before the next attempt.
     redial: Notify,
-    /// Whether the latest attempt completed its handshake and then lost a full-size packet.
-    has_failed_path_check: AtomicBool,
+    /// The number of consecutive attempts that completed the handshake and failed the path check.
+    failed_path_checks: AtomicU32,
 }
 
 impl Target {
@@ -245,7 +249,7 @@ impl Link {
 
     /// Returns whether the link is down because its path loses full-size packets.
     pub(super) fn has_failed_path_check(&self) -> bool {
-        self.target.has_failed_path_check.load(Ordering::Relaxed)
+        self.target.failed_path_checks.load(Ordering::Relaxed) >= FAILED_PATH_CHECKS
     }
 
     /// Returns the time for which every attempt has failed, or `None` unless the last one did.
@@ -352,19 +356,20 @@ impl Reconnector {
 
     /// Opens a connection, with its path check if the link has that role.
     async fn dial(&self) -> Result<(Connection, Option<PathCheck>), HandshakeError> {
-        let has_failed = &self.target.has_failed_path_check;
+        let failures = &self.target.failed_path_checks;
         let connected = self.connect().await;
         let (mut connection, segment_bytes) =
-            connected.inspect_err(|_| has_failed.store(false, Ordering::Relaxed))?;
+            connected.inspect_err(|_| failures.store(0, Ordering::Relaxed))?;
         if self.role == Role::Messages {
             return Ok((connection, None));
         }
         let check = PathCheck::new(segment_bytes);
-        let passes = check.passes(&mut connection, self.limits.silence).await?;
-        has_failed.store(!passes, Ordering::Relaxed);
-        if !passes {
-            return Err(HandshakeError::TimedOut);
+        if !check.passes(&mut connection, self.limits.silence).await? {
+            failures.fetch_add(1, Ordering::Relaxed);
+            let error = io::Error::new(io::ErrorKind::TimedOut, "a full-size packet got no reply");
+            return Err(error.into());
         }
+        failures.store(0, Ordering::Relaxed);
         Ok((connection, Some(check)))
     }
 
@@ -540,7 +545,7 @@ impl Reconnector {
                 .rejections
                 .record_refusal(&self.hello, *refusal, self.limits);
         }
-        if self.reported.as_ref() == Some(&reason) || !self.is_for_calls() {
+        if self.reported.as_ref() == Some(&reason) || !(self.is_for_calls() || self.fails_alone()) {
             return reason;
         }
         let peer = self.hello.to.node;
@@ -555,8 +560,14 @@ impl Reconnector {
         reason
     }
 
+    /// Returns whether this link has failed before, although the link for calls is open.
+    fn fails_alone(&self) -> bool {
+        let is_up = |calls: &watch::Receiver<State>| matches!(*calls.borrow(), State::Up(_));
+        self.state.borrow().down_since().is_some() && self.calls.as_ref().is_some_and(is_up)
+    }
+
     /// Returns whether this is the link for calls. The connections to a peer usually fail and
-    /// recover together, so only this one is logged.
+    /// recover together, so the others log only the failures that are their own.
     fn is_for_calls(&self) -> bool {
         self.hello.purpose == Purpose::Calls
     }

@@ -653,13 +653,14 @@ fn leader_report_encoding_is_stable() {
     assert_encoding(&Call::LeaderReport, "13000000");
     let report = LeaderReport {
         stalled: [id(3)].into(),
+        lagging: [id(4)].into(),
         is_commit_stalled: true,
         failed_connections: [(id(2), [id(1)].into())].into(),
     };
     assert_encoding(
         &Reply::LeaderReport(report),
         "\
-        14000000 0100000000000000 0300000000000000 01 \
+        14000000 0100000000000000 0300000000000000 0100000000000000 0400000000000000 01 \
         0100000000000000 0200000000000000 0100000000000000 0100000000000000",
     );
 }

@@ -51,6 +51,8 @@ pub(crate) struct Connectivity {
 pub(crate) struct LeaderReport {
     /// The members that have stopped acknowledging the entries that wait for them.
     pub(crate) stalled: BTreeSet<NodeId>,
+    /// The members that lack an entry which has waited for seconds.
+    pub(crate) lagging: BTreeSet<NodeId>,
     /// Whether entries wait for a commit that does not come.
     pub(crate) is_commit_stalled: bool,
     /// The running members to which others cannot connect, with those other members.
@@ -95,6 +97,9 @@ impl ClusterView {
         let lag = leader.map_or(Lag::Unmeasured, |leader| {
             if self.report.stalled.contains(&id) {
                 return Lag::Stalled;
+            }
+            if self.report.lagging.contains(&id) {
+                return Lag::Overdue;
             }
             let retained = leader.status.as_ref().map(|status| status.log.entries);
             Lag::behind_leader(member.lag(), retained)

@@ -1,6 +1,7 @@
 //! Cluster status (`/v1/cluster`), leadership transfer, and the health probes `/livez` and
 //! `/readyz`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::Json;
@@ -56,10 +57,14 @@ pub(crate) async fn show(
     });
     let peer_connection_failures = failures.collect();
     let host_warnings = describe_warnings(&status);
-    let members = status.view.members.keys();
-    let stalled =
-        members.filter(|id| status.view.failure(**id) == Some(Failure::StalledReplication));
-    let stalled_members = stalled.map(|id| id.get()).collect();
+    let with_failure = |ids: &BTreeSet<NodeId>, failure| {
+        let failed = ids
+            .iter()
+            .filter(|id| status.view.failure(**id) == Some(failure));
+        failed.map(|id| id.get()).collect()
+    };
+    let stalled_members = with_failure(&status.view.report.stalled, Failure::StalledReplication);
+    let lagging_members = with_failure(&status.view.report.lagging, Failure::CatchingUp);
     let restore_wait = status.restore_wait.as_ref();
     let restore_wait = restore_wait.map(|wait| format!("{wait}; {}", wait.advice()));
     let cluster = describe(status);
@@ -72,6 +77,7 @@ pub(crate) async fn show(
         peer_connection_failures,
         host_warnings,
         stalled_members,
+        lagging_members,
     }))
 }
 

@@ -20,7 +20,7 @@ const shortened = (name) => name.length <= 32 ? name : `${name.slice(0, 20)}…$
 const nodes = (members) => `${members.length === 1 ? "Node" : "Nodes"} ${members.map(({ id }) => id).join(", ")}`;
 
 // Returns why a member is unavailable, or "" if it is available. This is the rule of the node and the commands, in health.rs.
-function failure({ id, reachable, disk, lag }, members, unacknowledging) {
+function failure({ id, reachable, disk, lag }, members, unacknowledging, lagging) {
     if (reachable === false) {
         return "silent";
     }
@@ -36,13 +36,13 @@ function failure({ id, reachable, disk, lag }, members, unacknowledging) {
     }
     // A member that lacks more entries than the leader's log holds needs a snapshot.
     const limit = Math.min(LAG_MAX, leader.log_entries ?? Infinity);
-    return (lag ?? Infinity) > limit ? "behind" : "";
+    return lagging.includes(id) || (lag ?? Infinity) > limit ? "behind" : "";
 }
 
 // A leader can keep its role after it loses its quorum, so this counts the voters.
-export function voting({ members, stalled_members: unacknowledging = [] }) {
+export function voting({ members, stalled_members: unacknowledging = [], lagging_members: lagging = [] }) {
     const voters = members.filter(({ role }) => role !== "learner");
-    const having = (kind) => voters.filter((voter) => failure(voter, members, unacknowledging) === kind);
+    const having = (kind) => voters.filter((voter) => failure(voter, members, unacknowledging, lagging) === kind);
     const quorum = Math.floor(voters.length / 2) + 1;
     return {
         voters,
