@@ -214,19 +214,31 @@ impl Monitor {
         }
     }
 
-    /// Records the leader of an entry that the member `id` has applied, if Raft has missed it.
+    /// Records the leader of an entry that the member `id` has applied, if Raft has missed it or
+    /// lacks its addresses.
     async fn learn_leader(&self, applied: LogId, id: NodeId, member: &Member, deadline: Instant) {
         let leadership = *applied.committed_leader_id();
-        if !self.handle.has_missed(leadership) {
+        let leader_id = leadership.node_id;
+        let has_missed = self.handle.has_missed(leadership);
+        if let Some(leader) = self.handle.membership().get_node(&leader_id) {
+            if has_missed {
+                self.handle.record_leader(leadership, leader.clone());
+            }
             return;
         }
-        if let Some(leader) = self.handle.membership().get_node(&leadership.node_id) {
-            return self.handle.record_leader(leadership, leader.clone());
+        // The log that the leader is sending contains its addresses.
+        if !has_missed && self.handle.has_leader_contact() {
+            return;
+        }
+        if leader_id == self.handle.node() {
+            return;
         }
         // The leader joined after this node's last entry, so get its addresses from the member.
         let view = self.query_leader(id, member, halfway_to(deadline), deadline);
         let mut members = view.await.unwrap_or_default().members;
-        if let Some(leader) = members.remove(&leadership.node_id) {
+        if let Some(leader) = members.remove(&leader_id) {
+            // If the leader rejects this node as rolled back, only a dial reveals that.
+            self.handle.peers().link(leader_id, &leader.member);
             self.handle.record_leader(leadership, leader.member);
         }
     }
