@@ -74,9 +74,23 @@ impl Node {
         }
     }
 
-    /// Returns the node's standard error so far.
+    /// Returns the node's standard error so far, including the lines that it has only queued.
     pub(crate) fn log(&self) -> String {
+        let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+        while self.is_writing_log() && std::time::Instant::now() < deadline {
+            std::thread::yield_now();
+        }
         String::from_utf8_lossy(&fs::read(&self.stderr).unwrap()).into_owned()
+    }
+
+    /// Returns whether the thread that writes standard error has work. Queuing a line wakes it.
+    fn is_writing_log(&self) -> bool {
+        let threads =
+            (self.child.id()).and_then(|id| fs::read_dir(format!("/proc/{id}/task")).ok());
+        threads.into_iter().flatten().flatten().any(|thread| {
+            let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+            stat.contains("(stderr) R") || stat.contains("(stderr) D")
+        })
     }
 
     /// Returns the process id, or `None` once the process has been reaped.
