@@ -51,7 +51,7 @@ fuzzing         | fuzzing            | shared store consensus frontend
 const CONSENSUS: &str = "
 below         | codec config cross_site formats host injected_bugs panic_guard security store table tasks telemetry types |
 peer          | consensus::peer consensus::latency consensus::pipeline | below
-handle        | consensus::handle consensus::connectivity   | below peer
+handle        | consensus::handle consensus::connectivity consensus::replication | below peer
 forward       | consensus::forward                          | below peer handle
 retention     | consensus::retention consensus::raft_config | below peer handle
 bootstrap     | consensus::bootstrap                        | below peer handle

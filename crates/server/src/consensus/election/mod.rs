@@ -61,6 +61,7 @@ const ELECTION_FSYNCS: u32 = 4;
 const FSYNC_TIME_MAX: Duration = Duration::from_secs(5);
 /// The silence, in maximum election timeouts, after which a node campaigns although it expects to be
 /// a poor leader. It leaves the other voters time for several rounds.
+/// Test: `follower_with_the_longest_log_lets_a_connected_majority_go_first`.
 const LAST_RESORT_TIMEOUTS: u32 = 5;
 
 /// The part of Raft's state that elections depend on.
