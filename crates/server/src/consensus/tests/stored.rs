@@ -440,7 +440,8 @@ impl BlockingReader {
 }
 
 // Linearizable reads (I6): a client that reads immediately after a response must see that write.
-#[tokio::test(flavor = "multi_thread")]
+// The reader blocks one worker, so the timeout needs another, also on a single core.
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn write_completes_only_after_its_table_is_published() {
     let cluster = cluster(1);
     let nodes = cluster.start(Retention::default()).await;
