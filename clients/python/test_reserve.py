@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import dataclasses
 import itertools
 import logging
 import math
@@ -387,9 +388,24 @@ class Cases(Simulation):
         self.assertTrue(1234 <= worker.left < 1400, worker.left)
         return worker
 
+    def case_widened(self) -> Worker:
+        worker = self.worker(900, max_value=999_999)
+        worker.run(steady(5), 120)
+        self.assertLess(worker.left, 200)
+        self.assertLessEqual(worker.requests.count("read"), 120 / 30)
+        sequence = worker.cluster._node._sequences["photos"]
+        sequence.settings = dataclasses.replace(sequence.settings, max_value=2**53 - 1)
+        worker.run(steady(5), 35)
+        self.assertGreater(worker.left, 5 * 900)
+        worker.requests.clear()
+        worker.run(steady(5), 60)
+        self.assertNotIn("read", worker.requests)
+        return worker
+
     def case_time_based(self) -> Worker:
         worker = self.worker(HOUR, time="js")
-        worker.run(steady(5), 35)
+        worker.run(steady(5), 65)
+        self.assertEqual(worker.requests.count("read"), 1)
         self.assert_warns_once(worker, ": a time-based sequence has no reserve, because .* cover an outage")
         self.assertLess(worker.left, 150)
         return worker

@@ -25,6 +25,8 @@ _FREE_DIVISOR = 1_000_000
 _USED_FACTOR = 4
 # The limits of a sequence rarely change, so a reading is reused for this long.
 _READING_SECONDS = 3600.0
+# A reading that limits the target is reused only for this long, because an operator may widen the sequence.
+_LIMITING_READING_SECONDS = 30.0
 # After this many top-ups in one measurement, the target falls to the ids left.
 _TOP_UPS_MAX = 100
 # No sequence has more ids. This keeps the target of an absurd reserve finite.
@@ -105,7 +107,7 @@ class Reserve:
             self._start = _Start(time, used)
             self._measured_at = time
             self._used = used
-            self._set_target(is_read_due=self._read_at is None or time - self._read_at >= _READING_SECONDS)
+            self._set_target(is_read_due=self._is_reading_outdated(time))
         self._checked_at = time
         self.next_check = used + max((used - self._start.used) // _CHECK_DIVISOR, 1)
 
@@ -148,9 +150,19 @@ class Reserve:
             self._start = None
             self.next_check = 0
 
-    def _set_target(self, is_read_due: bool) -> None:
+    def _is_reading_outdated(self, time: float) -> bool:
+        if self._read_at is None:
+            return True
+        # Widening gives a time-based sequence no reserve.
+        is_limiting = not self.is_time_based and self._allowed_target() < self.wanted
+        return time - self._read_at >= (_LIMITING_READING_SECONDS if is_limiting else _READING_SECONDS)
+
+    def _allowed_target(self) -> int:
         earned = max(self._remaining // _FREE_DIVISOR, self._used * _USED_FACTOR)
-        self.target = min(self.wanted, self.limit, earned)
+        return min(self.wanted, self.limit, earned)
+
+    def _set_target(self, is_read_due: bool) -> None:
+        self.target = self._allowed_target()
         self.threshold = self.wanted if is_read_due else self.target
         self.is_read_due = is_read_due
         self._may_top_up = True
