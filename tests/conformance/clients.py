@@ -20,6 +20,9 @@ PYTHON_PACKAGE = ROOT / "clients/python/highwater"
 # A short-lived JVM gains nothing from the optimizing compiler.
 QUICK_JVM = "-XX:TieredStopAtLevel=1"
 
+# The JVM's cache would hide the name server's faults for 30 s, and its recovery for 10 s.
+NO_DNS_CACHE = ["-Dsun.net.inetaddr.ttl=0", "-Dsun.net.inetaddr.negative.ttl=0"]
+
 
 class OutageWords(NamedTuple):
     """Parts of the messages about an outage that a reserve covers. `{name}` stands for the sequence."""
@@ -58,7 +61,7 @@ def go(directory):
 def java(directory):
     sources = [file for file in (ROOT / "clients/java/src/main/java").rglob("*.java") if file.stem != "module-info"]
     subprocess.run(["javac", f"-J{QUICK_JVM}", "-d", directory, DRIVERS / "Driver.java", *sources], check=True)
-    return ["java", QUICK_JVM, "-classpath", directory, "Driver"]
+    return ["java", QUICK_JVM, *NO_DNS_CACHE, "-classpath", directory, "Driver"]
 
 
 def rust(_directory):

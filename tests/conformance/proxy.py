@@ -72,6 +72,8 @@ class Network:
         self.lock = threading.Lock()
         self.kill_leader = kill_leader
         self.fault = None
+        self.advertised: dict[str, str] = {}  # replacements for the nodes' addresses in the cluster's status
+        self.routes: Counter[str] = Counter()  # the last path segment of each request
         self.leases = []  # the key of each request, whether or not it was forwarded
         self.sequence_read = threading.Event()  # set by the first read of the sequence
         self.last_advance_key: str | None = None
@@ -85,7 +87,7 @@ class Network:
         self.accepted = 0  # connections
         self.last_lease_connection = None  # the number of the connection that delivered the latest range
         self.problems = Counter()  # the nodes' error codes
-        self.proxies = [Proxy(case, self, address) for address in addresses]
+        self.proxies = [Proxy(case, self, address, claim_port(case)) for address in addresses]
         self.urls = [f"http://{host}:{proxy.port}{PREFIX}" for proxy in self.proxies]
         case.addCleanup(lambda: self.fault and self.fault.release())
 
@@ -98,7 +100,7 @@ class Network:
             # Only the kernel sees the client's attempts, so make one here.
             for proxy in self.proxies:
                 with socket.socket() as probe:
-                    assert probe.connect_ex((self.host, proxy.port)), "the proxy still accepts connections"
+                    assert probe.connect_ex((proxy.host, proxy.port)), "the proxy still accepts connections"
             fault.fired = 1
 
     def heal(self):
@@ -167,16 +169,17 @@ class Network:
 class Proxy:
     """Forwards the requests at one port to the node at `target`."""
 
-    def __init__(self, case, network, target):
+    def __init__(self, case, network, target, port):
         self.network = network
         self.target = target
-        self.port = claim_port(case)
+        self.host = network.host
+        self.port = port
         self.connections = []
         self.start()
         case.addCleanup(self.stop)
 
     def start(self):
-        self.listener = socket.create_server((self.network.host, self.port))
+        self.listener = socket.create_server((self.host, self.port))
         self.acceptor = threading.Thread(target=self.accept, daemon=True)
         self.acceptor.start()
 
@@ -185,6 +188,9 @@ class Proxy:
             self.listener.shutdown(socket.SHUT_RDWR)
         self.acceptor.join()
         self.listener.close()
+        self.disconnect()
+
+    def disconnect(self) -> None:
         while self.connections:
             with suppress(OSError):
                 self.connections.pop().shutdown(socket.SHUT_RDWR)
@@ -220,6 +226,7 @@ class Handler(BaseHTTPRequestHandler):
         request = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         route = self.path.partition("?")[0].rpartition("/")[2]
         with network.lock:
+            network.routes[route] += 1
             if self.command == "GET" and "/v1/sequences/" in self.path:
                 network.sequence_read.set()
             if route == "advance":
@@ -250,6 +257,9 @@ class Handler(BaseHTTPRequestHandler):
             node.request(self.command, self.path.removeprefix(PREFIX), request or None, dict(self.headers))
             response = node.getresponse()
             body = response.read()
+        if route == "cluster":
+            for address, replacement in network.advertised.items():
+                body = body.replace(address.encode(), replacement.encode())
         if response.status < 300 and (fault := network.fire(REPLY_FAULTS, proxy, route)):
             if fault.kind != "hold_reply":
                 raise ConnectionAbortedError

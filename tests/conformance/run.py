@@ -45,6 +45,8 @@ class Scenario:
     reserve_ms: int | None = None
     reserve_variable: str | None = None
     dns: str | None = None
+    dead_address: bool = False
+    discovery: bool = False
     only: str | None = None
     long: bool = False
     workers: list = field(default_factory=list)

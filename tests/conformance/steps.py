@@ -12,9 +12,9 @@ from functools import cached_property, partial
 
 import demand
 import order
-import resolver
 from clients import Driver, DriverExited
 from cluster import Member
+from dns_steps import ALIVE, DnsSteps
 from ledger import Ledger
 from names import Names
 from nodes import PATIENCE, cli, wait_until
@@ -65,8 +65,9 @@ class Run:
         case.addCleanup(self.restart_killed_nodes)
         case.addCleanup(cluster.disks.repair)
         addresses = [member.api for member in cluster.members]
-        host = resolver.ALIVE if scenario.dns else "127.0.0.1"
+        host = ALIVE if scenario.dns else "127.0.0.1"
         self.network = Network(case, addresses, lambda: cluster.leader().kill(), host)
+        self.dns = DnsSteps(self, DEADLINES_MS[scenario.deadline]) if scenario.dns else None
         self.ledger = Ledger(self.network.delivered)
         self.calls = []
         self.workers = [
@@ -101,10 +102,9 @@ class Run:
             pinned = None
         if scenario.reserve_variable:
             command = ["env", f"HIGHWATER_RESERVE={scenario.reserve_variable}", *command]
-        if scenario.dns:
-            (proxy,) = self.network.proxies
-            command = [*resolver.Resolver(self.case, scenario.dns, proxy.port).wrapper, *command]
-            urls = [url.replace(resolver.ALIVE, resolver.NAME) for url in urls]
+        if self.dns:
+            command = [*self.dns.resolver.wrapper, *command]
+            urls = self.dns.urls
         driver = Driver(self.case, command, self.log)
         settings = {"deadline_ms": DEADLINES_MS[scenario.deadline], "token_file": str(self.token_file)}
         if scenario.max_age_ms is not None:
@@ -119,7 +119,8 @@ class Run:
         return self.log.read_text() if self.log.exists() else ""
 
     def step(self, do, **arguments):
-        getattr(self, f"do_{do}")(**arguments)
+        method = f"do_{do}"
+        getattr(self.dns if hasattr(self.dns, method) else self, method)(**arguments)
 
     def finish(self):
         assert not self.network.fault, "the scenario must heal its fault, which checks that it fired"
@@ -409,13 +410,17 @@ class Run:
         self.cli("backup", self.directory / "backup")
 
     def do_restore(self, advance_by=None):
-        self.restored = node = Member(self.case, 1, self.directory)
+        self.restored = self.start_restored_node(advance_by)
+        self.do_route("restored")
+
+    def start_restored_node(self, advance_by: int | None = None) -> Member:
+        node = Member(self.case, 1, self.directory)
         options = ["--data-dir", node.data, "--listen", node.api, "--peer-listen", node.peer]
         advance = ["--advance-suggested"] if advance_by is None else ["--advance-by", advance_by]
         cli("restore", self.directory / "backup", *options, *advance, "--old-cluster-is-stopped")
         node.start(*options[2:], *self.cluster.arguments)
         node.wait_until_ready()
-        self.do_route("restored")
+        return node
 
     def do_restore_on_one_host(self):
         self.restored = node = Member(self.case, 1, self.directory)
