@@ -25,6 +25,9 @@ const (
 	usedFactor  = 4
 	// readingAgeMax is how long a reading is reused, because the limits of a sequence rarely change.
 	readingAgeMax = time.Hour
+	// limitingReadingAgeMax applies instead to a reading that limits the target, because an operator
+	// may widen the sequence. Test: `TestReserveGrowsSoonAfterItsSequenceIsWidened`.
+	limitingReadingAgeMax = 30 * time.Second
 	// topUpsMax limits the top-ups per measurement. The target then falls to the ids left.
 	// Test: `TestSmallLeasesLimitTheReserveAndWarnOnce`.
 	topUpsMax = 100
@@ -92,7 +95,7 @@ func (r *reserve) check(now time.Time, used uint64) {
 		r.beginMeasurement(now, used)
 		r.measuredAt = now
 		r.measuredUsed = used
-		r.setTarget(!r.hasRead() || now.Sub(r.readAt) >= readingAgeMax)
+		r.setTarget(r.isReadingOutdated(now))
 	}
 	r.checkedAt = now
 	r.nextCheck = used + greater((used-r.usedBefore)/checkDivisor, 1)
@@ -152,9 +155,25 @@ func (r *reserve) recordRead(remaining uint64, isTimeBased bool) {
 // endRead sets the target within the limit of the last successful read.
 func (r *reserve) endRead() { r.setTarget(false) }
 
-func (r *reserve) setTarget(isReadDue bool) {
+func (r *reserve) isReadingOutdated(now time.Time) bool {
+	if !r.hasRead() {
+		return true
+	}
+	// Widening gives a time-based sequence no reserve.
+	if !r.isTimeBased && r.allowedTarget() < r.wanted {
+		return now.Sub(r.readAt) >= limitingReadingAgeMax
+	}
+	return now.Sub(r.readAt) >= readingAgeMax
+}
+
+// allowedTarget returns the wanted ids, within the limits of the last successful read.
+func (r *reserve) allowedTarget() uint64 {
 	earned := greater(r.remaining/freeDivisor, r.measuredUsed*usedFactor)
-	r.target = lesser(lesser(r.wanted, r.limit()), earned)
+	return lesser(lesser(r.wanted, r.limit()), earned)
+}
+
+func (r *reserve) setTarget(isReadDue bool) {
+	r.target = r.allowedTarget()
 	r.threshold = r.target
 	if isReadDue {
 		r.threshold = r.wanted
