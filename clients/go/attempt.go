@@ -3,6 +3,7 @@ package highwater
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -108,6 +109,7 @@ type sender struct {
 
 	transport transport
 	token     *reloadable[string]
+	fence     *fence
 	// outage is the network failure of the latest attempt, or nil if that attempt got a response.
 	outage *atomic.Pointer[failure]
 }
@@ -131,6 +133,7 @@ func (s sender) timedOut(ctx context.Context, awaited string) *Error {
 // attempt requires a context with a deadline.
 func (s sender) attempt(ctx context.Context, node string, r request) (response, *failure) {
 	secret := s.token.current()
+	r.cluster = s.fence.cluster()
 	received, failed := s.transport.send(ctx, node, r, secret)
 	if ctx.Err() != context.Canceled {
 		s.outage.Store(failed)
@@ -139,15 +142,28 @@ func (s sender) attempt(ctx context.Context, node string, r request) (response, 
 		failed = classify(node, received)
 	}
 	if failed != nil && failed.code() == "unauthenticated" {
-		failed.hint = "check that the token belongs to this cluster and has not expired or been revoked"
-		if secret == "" {
-			failed.hint = "this client has no token: set Token, TokenFile or HIGHWATER_TOKEN_FILE"
-		}
-		if s.token.reload() != secret && failed.kind == rejected {
-			failed.kind = notApplied
-		}
+		s.renewToken(ctx, secret, failed)
+	}
+	// The call retries after a failed probe anyway, so it need not wait for the file.
+	if failed != nil && errors.Is(failed.cause, errTokenRejected) {
+		s.token.startRead()
 	}
 	return received, failed
+}
+
+// renewToken rereads the token file after a node has rejected the secret. If the file has a new
+// token, it makes the failure retryable.
+func (s sender) renewToken(ctx context.Context, secret string, failed *failure) {
+	failed.hint = "check that the token belongs to this cluster and has not expired or been revoked"
+	if secret == "" {
+		failed.hint = "this client has no token: set Token, TokenFile or HIGHWATER_TOKEN_FILE"
+	}
+	if !s.token.reload(ctx, func(token string) bool { return token == secret }) {
+		failed.hint += "; if you have replaced the token file, check that reading it does not hang"
+	}
+	if s.token.current() != secret && failed.kind == rejected {
+		failed.kind = notApplied
+	}
 }
 
 // classify returns nil if the response is a success.

@@ -47,7 +47,7 @@ func New(config Config) (*Client, error) {
 	return client, public(err)
 }
 
-func newClient(config Config, newTransport func(Config) (transport, *Error)) (*Client, *Error) {
+func newClient(config Config, newTransport func(context.Context, Config) (transport, *Error)) (*Client, *Error) {
 	config, err := config.checked()
 	if err != nil {
 		return nil, err
@@ -66,15 +66,17 @@ func newClient(config Config, newTransport func(Config) (transport, *Error)) (*C
 	if s.token, err = load(func() (string, *Error) { return readToken(config.Token, config.TokenFile) }); err != nil {
 		return nil, err
 	}
-	if s.transport, err = newTransport(config); err != nil {
+	s.lifetime, c.stop = context.WithCancel(context.Background())
+	if s.transport, err = newTransport(s.lifetime, config); err != nil {
+		c.stop()
 		return nil, err
 	}
 	if c.onRefillError == nil {
 		c.onRefillError = func(sequence string, err error) { log.Printf("cannot refill sequence %s: %v", sequence, err) }
 	}
 	c.slots.pause = sleep
-	s.lifetime, c.stop = context.WithCancel(context.Background())
 	c.fence = &fence{pinned: config.ClusterID, sequences: map[string]*list.Element{}}
+	s.fence = c.fence
 	t := &topology{timeout: c.timeout, nodes: nodes, sender: s, fence: c.fence, onMismatch: c.dropAll}
 	c.caller = &caller{sender: s, topology: t, firstAttempts: make(chan struct{}, firstAttemptsMax)}
 	return c, nil

@@ -43,8 +43,8 @@ type Config struct {
 	// TokenFile names a file with the secret, which is reread when a node rejects the token. The
 	// default is HIGHWATER_TOKEN_FILE, unless Token is set.
 	TokenFile string
-	// CAFile names a PEM file with the trusted CA certificates, which is reread for each
-	// connection. The default is HIGHWATER_CA_CERT, or else the system's trust store.
+	// CAFile names a PEM file with the trusted CA certificates, which is reread in the background
+	// for new connections. The default is HIGHWATER_CA_CERT, or else the system's trust store.
 	CAFile string
 	// ClusterID pins the client to the cluster with the id that `highwater cluster status` prints.
 	// The default is HIGHWATER_CLUSTER_ID.

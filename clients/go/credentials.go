@@ -1,6 +1,7 @@
 package highwater
 
 import (
+	"context"
 	"crypto/x509"
 	"errors"
 	"io"
@@ -8,6 +9,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"sync"
 	"sync/atomic"
 )
 
@@ -15,10 +17,15 @@ const readBytesMax = 1 << 20
 
 var secretPattern = regexp.MustCompile(`^[!-~]+$`)
 
-// reloadable is a value from a file that may be replaced while the client runs.
+// reloadable is a value from a file that may be replaced while the client runs. Only the first
+// read blocks its caller, because a file on a network volume can hang.
 type reloadable[T any] struct {
 	read  func() (T, *Error)
 	value atomic.Pointer[T]
+
+	mu sync.Mutex
+	// reading is the latest read in the background, or nil.
+	reading *task
 }
 
 func load[T any](read func() (T, *Error)) (*reloadable[T], *Error) {
@@ -30,12 +37,34 @@ func load[T any](read func() (T, *Error)) (*reloadable[T], *Error) {
 
 func (r *reloadable[T]) current() T { return *r.value.Load() }
 
-// reload returns the last valid value, because the file may be in the middle of a replacement.
-func (r *reloadable[T]) reload() T {
-	if value, err := r.read(); err == nil {
-		r.value.Store(&value)
+// startRead returns the read in flight, and starts one if necessary. A read that fails keeps the
+// last valid value, because the file may be in the middle of a replacement.
+func (r *reloadable[T]) startRead() task {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.reading == nil || r.reading.isDone() {
+		reading := newTask()
+		r.reading = &reading
+		go func() {
+			defer close(reading.done)
+			if value, err := r.read(); err == nil {
+				r.value.Store(&value)
+			}
+		}()
 	}
-	return r.current()
+	return *r.reading
+}
+
+// reload waits until the value is no longer outdated, or is known to be the file's latest. It
+// returns false if the context ends first.
+func (r *reloadable[T]) reload(ctx context.Context, isOutdated func(T) bool) bool {
+	// The first read may have been in flight already, and may have missed the replacement.
+	for reads := 0; reads < 2 && isOutdated(r.current()); reads++ {
+		if !r.startRead().await(ctx) {
+			return false
+		}
+	}
+	return true
 }
 
 // readToken returns the configured secret, or "" if there is none.

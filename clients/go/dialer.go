@@ -3,96 +3,107 @@ package highwater
 import (
 	"context"
 	"crypto/tls"
+	"errors"
+	"fmt"
+	"math"
 	"net"
-	"sync"
+	"sync/atomic"
 	"time"
 )
 
-const (
-	// lookupTimeout fails a lookup that hangs, so that a later attempt starts a new one.
-	lookupTimeout = 30 * time.Second
-	// lookupAgeMax is how long the result of a lookup waits for an attempt before it is dropped.
-	lookupAgeMax = 10 * time.Second
-)
+// dialTarget describes the attempt that needs a connection.
+type dialTarget struct {
+	// ctx is the attempt's context. From Go 1.23 on, the context of a dial has only its values.
+	ctx          context.Context
+	node, secret string
+	// cluster is the cluster that a last address must report, or "" if the client knows none.
+	cluster string
+	// refreshWait limits the wait for a lookup or a file if the client has an earlier result.
+	refreshWait time.Duration
 
-// lookup is a DNS lookup. Its result is set before done is closed.
-type lookup struct {
-	done      chan struct{}
-	addresses []net.IPAddr
-	err       error
-	ended     time.Time
-	removal   sync.Once
+	// These show how far the dial got, because net/http drops its error if the attempt ends first.
+	isResolving atomic.Bool
+	resolved    atomic.Pointer[resolution]
 }
 
-// dialer opens connections. A net.Dialer alone would cancel a lookup together with its attempt, and
-// would spend at least 2 s on an address that drops packets.
+// dialTargetKey is the key of the *dialTarget in a request's context.
+type dialTargetKey struct{}
+
+func dialTargetOf(ctx context.Context) *dialTarget { return ctx.Value(dialTargetKey{}).(*dialTarget) }
+
+// lastAddressError is the failure of a connection that had no fresh answer. It wraps both causes.
+type lastAddressError struct{ lookup, connect error }
+
+func (e lastAddressError) Error() string {
+	return fmt.Sprintf("the DNS lookup did not succeed: %v; at the last known address: %v", e.lookup, e.connect)
+}
+
+func (e lastAddressError) Unwrap() error        { return e.lookup }
+func (e lastAddressError) Is(target error) bool { return errors.Is(e.connect, target) }
+func (e lastAddressError) As(target any) bool   { return errors.As(e.connect, target) }
+
+// connector connects to one of a node's addresses.
+type connector func(ctx context.Context, addresses []net.IPAddr) (net.Conn, error)
+
+// dialer opens connections. A net.Dialer alone would depend on a lookup for each of them, and would
+// spend at least 2 s on an address that drops packets.
 type dialer struct {
 	// timeout limits connecting and the TLS handshake, but not the lookup.
-	timeout    time.Duration
-	lookupHost func(ctx context.Context, host string) ([]net.IPAddr, error)
-	// lookups has a *lookup per host, until an attempt uses its result.
-	lookups sync.Map
+	timeout  time.Duration
+	resolver *resolver
+	prober   *prober
 }
 
 // dial connects to a host and port, with TLS unless config is nil. It may modify config.
-func (d *dialer) dial(ctx context.Context, address string, config *tls.Config) (net.Conn, error) {
+func (d dialer) dial(ctx context.Context, address string, config *tls.Config) (net.Conn, error) {
 	host, port, _ := net.SplitHostPort(address) // net/http always passes both.
-	addresses, err := d.resolve(ctx, host)
+	connect := d.connector(host, port, config)
+	if ip := net.ParseIP(host); ip != nil {
+		return connect(ctx, []net.IPAddr{{IP: ip}})
+	}
+	addresses, err := d.addressesOf(host, dialTargetOf(ctx), connect)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, d.timeout)
-	defer cancel()
-	connect := new(net.Dialer).DialContext
+	return connect(ctx, addresses)
+}
+
+// addressesOf returns the addresses of a host name that the target may use.
+func (d dialer) addressesOf(host string, target *dialTarget, connect connector) ([]net.IPAddr, error) {
+	canProbe := target.cluster != ""
+	ageMax := unprobedAgeMax
+	if canProbe {
+		ageMax = math.MaxInt64
+	}
+	target.isResolving.Store(true)
+	found, err := d.resolver.resolve(target.ctx, host, target.refreshWait, ageMax)
+	if err != nil {
+		return nil, err
+	}
+	target.resolved.Store(&found)
+	if found.lookupErr == nil || !canProbe {
+		return found.addresses, nil
+	}
+	passed, err := d.prober.choose(target, found.addresses, connect)
+	return []net.IPAddr{passed}, err
+}
+
+// connector returns a function that checks the certificate against the host, whatever the address.
+func (d dialer) connector(host, port string, config *tls.Config) connector {
+	dial := new(net.Dialer).DialContext
 	if config != nil {
 		if config.ServerName == "" {
 			config.ServerName = host
 		}
-		connect = (&tls.Dialer{Config: config}).DialContext
+		dial = (&tls.Dialer{Config: config}).DialContext
 	}
-	return race(ctx, addresses, func(ip net.IPAddr) (net.Conn, error) {
-		return connect(ctx, "tcp", net.JoinHostPort(ip.String(), port))
-	})
-}
-
-// resolve starts or joins the lookup of a host. If the context ends first, the lookup continues and
-// serves the next attempt.
-func (d *dialer) resolve(ctx context.Context, host string) ([]net.IPAddr, error) {
-	entry, exists := d.lookups.LoadOrStore(host, &lookup{done: make(chan struct{})})
-	l := entry.(*lookup)
-	if !exists {
-		go func() {
-			detached, cancel := context.WithTimeout(context.Background(), lookupTimeout)
-			defer cancel()
-			l.addresses, l.err = d.lookupHost(detached, host)
-			l.ended = time.Now()
-			close(l.done)
-		}()
+	return func(ctx context.Context, addresses []net.IPAddr) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, d.timeout)
+		defer cancel()
+		return race(ctx, addresses, func(ip net.IPAddr) (net.Conn, error) {
+			return dial(ctx, "tcp", net.JoinHostPort(ip.String(), port))
+		})
 	}
-	select {
-	case <-l.done:
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	l.removal.Do(func() { d.lookups.Delete(host) })
-	if time.Since(l.ended) > lookupAgeMax {
-		return d.resolve(ctx, host)
-	}
-	return l.addresses, l.err
-}
-
-// pendingLookup returns a host whose lookup is in flight, if there is one.
-func (d *dialer) pendingLookup() (host string, found bool) {
-	d.lookups.Range(func(key, entry any) bool {
-		select {
-		case <-entry.(*lookup).done:
-		default:
-			host = key.(string)
-			found = true
-		}
-		return !found
-	})
-	return host, found
 }
 
 // race returns the first connection that succeeds, or else the first error. It tries the next

@@ -17,6 +17,8 @@ const livenessTimeoutMin = 2 * time.Second
 // behind a reverse proxy. That is the case if a configured URL has a path prefix, or if the
 // responding node is unreachable at its advertised address.
 func (t *topology) learnMembers(view clusterView) {
+	// After a failover, the client needs the address of a member that it has never used.
+	defer func() { t.sender.transport.track(t.nodes.known()) }()
 	hasPrefix := func(node string) bool { return strings.Count(node, "/") > 2 }
 	if view.Members == nil || some(t.nodes.configured, hasPrefix) {
 		return
@@ -39,7 +41,8 @@ func (t *topology) learnMembers(view clusterView) {
 func (t *topology) isNodeAt(node string, id number) bool {
 	ctx, cancel := context.WithTimeout(t.sender.lifetime, greater(t.timeout, livenessTimeoutMin))
 	defer cancel()
-	received, failed := t.sender.transport.send(ctx, node, request{method: http.MethodGet, path: "/livez"}, "")
+	liveness := request{method: http.MethodGet, path: "/livez", cluster: t.fence.cluster()}
+	received, failed := t.sender.transport.send(ctx, node, liveness, "")
 	return failed == nil && received.header.Get("Highwater-Node") == fmt.Sprint(id)
 }
 
@@ -54,12 +57,18 @@ func isLoopback(node string) bool { return hostIP(node).IsLoopback() }
 
 // hostIP returns the address in a node's URL, or nil if it has a host name other than localhost.
 func hostIP(node string) net.IP {
-	parsed, err := url.Parse(node)
-	if err != nil {
-		return nil
-	}
-	if parsed.Hostname() == "localhost" {
+	host := hostOf(node)
+	if host == "localhost" {
 		return net.IPv6loopback
 	}
-	return net.ParseIP(parsed.Hostname())
+	return net.ParseIP(host)
+}
+
+// hostOf returns the host name or the IP address in a node's URL, or "" if the URL is invalid.
+func hostOf(node string) string {
+	parsed, err := url.Parse(node)
+	if err != nil {
+		return ""
+	}
+	return parsed.Hostname()
 }

@@ -90,7 +90,7 @@ type fakeReplay struct {
 // NewClient returns a client of this cluster. It ignores [Config.URLs] and the environment.
 func (f *FakeCluster) NewClient(config Config) (*Client, error) {
 	config.URLs = []string{"http://fake-cluster.invalid"}
-	client, err := newClient(config, func(Config) (transport, *Error) { return f, nil })
+	client, err := newClient(config, func(context.Context, Config) (transport, *Error) { return f, nil })
 	return client, public(err)
 }
 
@@ -109,6 +109,8 @@ func (f *FakeCluster) Leases() int {
 }
 
 func (f *FakeCluster) disconnect() {}
+
+func (f *FakeCluster) track([]string) {}
 
 func (f *FakeCluster) pendingLookup() (string, bool) { return "", false }
 

@@ -61,6 +61,16 @@ func (f *fence) snapshot(sequence string) (string, history) {
 	return f.current.Cluster, history{}
 }
 
+// cluster returns the pinned or the current cluster, or "" if there is none yet.
+func (f *fence) cluster() string {
+	if f.pinned != "" {
+		return f.pinned
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.current.Cluster
+}
+
 // forgetCache makes the next lease carry a key, because the sequence may no longer be cached.
 func (f *fence) forgetCache(sequence string) {
 	f.mu.Lock()

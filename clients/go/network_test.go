@@ -36,22 +36,6 @@ func TestHungProbeAndHungLeaseAtTheOnlyURLAreRetried(t *testing.T) {
 	must(open(t, New, Config{URLs: []string{proxy.URL}}).Lease(background, "photos", 1))
 }
 
-func TestLookupThatOutlivesItsAttemptsServesTheNextOneOnly(t *testing.T) {
-	var lookups atomic.Int32
-	release := make(chan struct{})
-	d := dialer{lookupHost: func(ctx context.Context, _ string) ([]net.IPAddr, error) {
-		<-release
-		return make([]net.IPAddr, lookups.Add(1)), ctx.Err()
-	}}
-	for attempt := 0; attempt < 2; attempt++ {
-		equal(t, errorOf(d.resolve(canceled(), "ids.test")), context.Canceled)
-	}
-	close(release)
-	waitUntil(t, func() bool { return lookups.Load() > 0 })
-	equal(t, len(must(d.resolve(background, "ids.test"))), 1)
-	equal(t, len(must(d.resolve(background, "ids.test"))), 2)
-}
-
 func TestDeadAddressesAreSkipped(t *testing.T) {
 	ctx, cancel := context.WithTimeout(background, patience)
 	defer cancel()
@@ -71,8 +55,7 @@ func TestErrorWrapsItsNetworkCause(t *testing.T) {
 	// The client's timeout ends the call in the first case, and the context in the second.
 	for _, timeout := range []time.Duration{timeoutMin, time.Minute} {
 		client := open(t, New, Config{URLs: []string{"ids.test:1"}, Timeout: timeout, OnRefillError: func(string, error) {}})
-		d := &client.caller.sender.transport.(*httpTransport).dialer
-		d.lookupHost = func(context.Context, string) ([]net.IPAddr, error) { return nil, cause }
+		resolverOf(client).lookupHost = func(context.Context, string) ([]net.IPAddr, error) { return nil, cause }
 		// On a busy machine, a call may time out before its first attempt.
 		waitUntil(t, func() bool {
 			ctx, cancel := context.WithTimeout(background, 2*timeoutMin)
@@ -89,7 +72,7 @@ func TestTimeoutNamesALookupThatHangs(t *testing.T) {
 	ended := make(chan struct{})
 	defer close(ended)
 	var once sync.Once
-	client.caller.sender.transport.(*httpTransport).dialer.lookupHost = func(context.Context, string) ([]net.IPAddr, error) {
+	resolverOf(client).lookupHost = func(context.Context, string) ([]net.IPAddr, error) {
 		once.Do(func() { close(started) })
 		<-ended
 		return nil, context.Canceled
@@ -99,11 +82,11 @@ func TestTimeoutNamesALookupThatHangs(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(background, 0)
 	defer cancel()
-	equal(t, strings.Contains(errorOf(client.Lease(ctx, "photos", 1)).Error(), lookupHint), true)
+	waitUntil(t, func() bool { return strings.Contains(errorOf(client.Lease(ctx, "photos", 1)).Error(), lookupHint) })
 }
 
 func TestTLSConfigSuppliesRootsAndAClientCertificate(t *testing.T) {
-	proxy := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { writeGrant(w, 1, 1) }))
+	proxy := httptest.NewUnstartedServer(http.HandlerFunc(grantOne))
 	proxy.EnableHTTP2 = true
 	proxy.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}
 	proxy.StartTLS()

@@ -118,6 +118,12 @@ func writeGrant(w http.ResponseWriter, first, count int) {
 	fmt.Fprintf(w, format, first, first+count-1, count)
 }
 
+func grantOne(w http.ResponseWriter, _ *http.Request) { writeGrant(w, 1, 1) }
+
+func resolverOf(client *Client) *resolver {
+	return client.caller.sender.transport.(*httpTransport).resolver
+}
+
 func writeRejection(w http.ResponseWriter, code, detail string) {
 	w.WriteHeader(http.StatusConflict)
 	fmt.Fprintf(w, `{"code":%q,"detail":%q,"outcome":"not_applied","retryable":false}`, code, detail)

@@ -52,10 +52,11 @@ func (s *Sequence) endOptionalRefill(from origin, err *Error, finish func()) {
 	if s.client.isLive() && !s.isReplaced(from) {
 		finish()
 	}
-	s.unlockAfterRefill()
 	if needsPause {
-		s.client.slots.releaseAfterPause(s.client.caller.sender.lifetime)
+		// This goroutine logs next, and a logger that blocks must not keep the slot.
+		go s.client.slots.releaseAfterPause(s.client.caller.sender.lifetime)
 	}
+	s.unlockAfterRefill()
 }
 
 // unlockAfterRefill releases the refill's slot, unless the handle's next refill has taken it. A

@@ -370,7 +370,7 @@ func TestOnlyAReadOrATopUpIsOptionalAlsoAfterTheTopUpShrinks(t *testing.T) {
 	echo := scriptedNode(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header()["Highwater-Optional"] = r.Header["Highwater-Optional"]
 	})
-	network, _ := newHTTPTransport(Config{Timeout: patience})
+	network, _ := newHTTPTransport(background, Config{Timeout: patience})
 	t.Cleanup(network.disconnect)
 	w := newWorker(t, Config{Reserve: Outage(time.Hour)})
 	w.serveWith(func(e exchange) (response, *failure) {
@@ -404,6 +404,54 @@ func TestNearlyExhaustedSequenceLimitsTheReserveAndWarnsOnce(t *testing.T) {
 	w.run(time.Minute)
 	w.buffers(2000, 2300)
 	w.warned(" to 2000 ids, which is 0.01% of those that remain; raise")
+}
+
+func TestReserveGrowsSoonAfterItsSequenceIsWidened(t *testing.T) {
+	w := warmWorker(t, MaxValue(999_999))
+	w.run(time.Minute)
+	w.buffers(1, 300)
+
+	w.fake.mu.Lock()
+	w.fake.sequences["photos"].Remaining = 1 << 52
+	w.fake.mu.Unlock()
+	w.run(40 * time.Second)
+	w.hasItsReserve()
+
+	reads := w.reads.Load()
+	w.run(time.Minute)
+	equal(t, w.reads.Load(), reads)
+}
+
+// blockedLog is a log whose reader has stalled until the channel is closed.
+type blockedLog chan struct{}
+
+func (b blockedLog) Write(line []byte) (int, error) {
+	<-b
+	return len(line), nil
+}
+
+func TestBlockedLogStopsNeitherCallersNorRefillsAndKeepsNoSlot(t *testing.T) {
+	w := warmWorker(t)
+	blocked := make(blockedLog)
+	defer close(blocked)
+	log.SetOutput(blocked)
+	w.photos.client.onRefillError = func(string, error) {
+		w.refillErrors.Add(1)
+		<-blocked
+	}
+
+	w.divert(isRead, requestLimit)
+	w.run(10 * time.Second)
+	waitUntil(t, func() bool { return w.slotUse() == [2]int{} })
+	w.serveWith(w.forward)
+	w.run(30 * time.Second)
+	w.serveWith(unavailable)
+	w.run(20 * time.Second)
+	waitUntil(t, func() bool { return w.refillErrors.Load() > 1 })
+
+	w.serveWith(w.forward)
+	w.run(2 * refillPause)
+	w.hasItsReserve()
 }
 
 func TestTimeBasedSequenceHasNoReserveAndWarnsOnce(t *testing.T) {

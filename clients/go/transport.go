@@ -39,6 +39,8 @@ type request struct {
 	isHedged bool
 	// isOptional marks a request for a reserve, which must leave part of a rate quota to other requests.
 	isOptional bool
+	// cluster is the client's current or pinned cluster, or "" if it knows none.
+	cluster string
 }
 
 type response struct {
@@ -53,27 +55,30 @@ type transport interface {
 	send(ctx context.Context, node string, r request, secret string) (response, *failure)
 	// disconnect makes later requests use new connections.
 	disconnect()
-	// pendingLookup returns a host whose DNS lookup is in flight, if there is one.
+	// track looks up the host names of these nodes in the background, and forgets all other names.
+	track(nodes []string)
+	// pendingLookup returns a host whose DNS lookup holds up connections, if there is one.
 	pendingLookup() (string, bool)
 }
 
 // httpTransport speaks HTTP/1.1. It calls RoundTrip on its own http.Transport, so it follows no
 // redirect and ignores the proxy variables.
 type httpTransport struct {
-	dialer dialer
-	tls    *tls.Config
-	roots  *reloadable[*x509.CertPool]
-	pool   atomic.Pointer[http.Transport]
+	connectTimeout time.Duration
+	resolver       *resolver
+	tls            *tls.Config
+	roots          *reloadable[*x509.CertPool]
+	pool           atomic.Pointer[http.Transport]
 }
 
-func newHTTPTransport(config Config) (transport, *Error) {
+func newHTTPTransport(lifetime context.Context, config Config) (transport, *Error) {
 	path := config.CAFile
 	if !some(config.URLs, usesTLS) {
 		path = ""
 	}
 	roots, err := load(func() (*x509.CertPool, *Error) { return readRoots(path) })
-	t := &httpTransport{tls: new(tls.Config), roots: roots}
-	t.dialer = dialer{timeout: lesser(connectTimeoutMax, config.Timeout/4), lookupHost: net.DefaultResolver.LookupIPAddr}
+	t := &httpTransport{resolver: newResolver(lifetime), tls: new(tls.Config), roots: roots}
+	t.connectTimeout = lesser(connectTimeoutMax, config.Timeout/4)
 	if config.TLSConfig != nil {
 		t.tls = config.TLSConfig.Clone()
 	}
@@ -85,16 +90,18 @@ func newHTTPTransport(config Config) (transport, *Error) {
 }
 
 func (t *httpTransport) newPool() *http.Transport {
+	d := dialer{timeout: t.connectTimeout, resolver: t.resolver, prober: newProber()}
 	return &http.Transport{
 		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
-			return t.dialer.dial(ctx, address, nil)
+			return d.dial(ctx, address, nil)
 		},
 		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
 			config := t.tls.Clone()
 			if config.RootCAs == nil {
-				config.RootCAs = t.roots.reload()
+				t.roots.startRead().awaitAtMost(ctx, dialTargetOf(ctx).refreshWait)
+				config.RootCAs = t.roots.current()
 			}
-			return t.dialer.dial(ctx, address, config)
+			return d.dial(ctx, address, config)
 		},
 		DisableCompression:  true,
 		IdleConnTimeout:     idleTimeout,
@@ -105,32 +112,58 @@ func (t *httpTransport) newPool() *http.Transport {
 // disconnect replaces the pool, because a connection that is in use would return to the old one.
 func (t *httpTransport) disconnect() { t.pool.Swap(t.newPool()).CloseIdleConnections() }
 
-func (t *httpTransport) pendingLookup() (string, bool) { return t.dialer.pendingLookup() }
+func (t *httpTransport) track(nodes []string) {
+	var hosts []string
+	for _, node := range nodes {
+		if host := hostOf(node); net.ParseIP(host) == nil {
+			hosts = union(hosts, []string{host})
+		}
+	}
+	t.resolver.track(hosts)
+}
+
+func (t *httpTransport) pendingLookup() (string, bool) { return t.resolver.pendingLookup() }
 
 func (t *httpTransport) send(ctx context.Context, node string, r request, secret string) (response, *failure) {
-	var resolved, connected atomic.Bool
-	trace := &httptrace.ClientTrace{
-		ConnectStart: func(_, _ string) { resolved.Store(true) },
-		GotConn:      func(httptrace.GotConnInfo) { connected.Store(true) },
-	}
-	received, err := t.exchange(httptrace.WithClientTrace(ctx, trace), node, r, secret)
+	target := &dialTarget{ctx: ctx, node: node, secret: secret, cluster: r.cluster, refreshWait: refreshWait(timeLeft(ctx))}
+	var connected atomic.Bool
+	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
+	traced := httptrace.WithClientTrace(context.WithValue(ctx, dialTargetKey{}, target), trace)
+	received, err := roundTrip(traced, t.pool.Load(), node, r, secret)
 	if err == nil {
 		return received, nil
 	}
-	kind := notApplied
+	if connected.Load() {
+		return response{}, networkFailure(maybeApplied, "%s sent no complete response (%v)", node, err, hintFor(err))
+	}
+	return response{}, dialFailure(target, err)
+}
+
+// refreshWait returns a quarter of the hedge delay of a call that has this much time.
+func refreshWait(left time.Duration) time.Duration { return lesser(hedgeDelayMax, left/3) / 4 }
+
+// dialFailure describes an attempt that got no connection.
+func dialFailure(target *dialTarget, err error) *failure {
 	format := "cannot connect to %s (%v)"
 	hint := hintFor(err)
-	if connected.Load() {
-		kind = maybeApplied
-		format = "%s sent no complete response (%v)"
-	} else if hint == timeoutHint && !resolved.Load() && hostIP(node) == nil {
+	found := target.resolved.Load()
+	switch {
+	case errors.Is(err, context.Canceled):
+	case found != nil && found.lookupErr != nil:
+		err = lastAddressError{lookup: found.lookupErr, connect: err}
+		hint = lookupHint
+	case found == nil && target.isResolving.Load() && hint == timeoutHint:
 		format = "the DNS lookup for %s timed out (%v)"
 		hint = lookupHint
 	}
-	return response{}, &failure{kind: kind, message: fmt.Sprintf(format, node, err), hint: hint, cause: err}
+	return networkFailure(notApplied, format, target.node, err, hint)
 }
 
-func (t *httpTransport) exchange(ctx context.Context, node string, r request, secret string) (response, error) {
+func networkFailure(kind failureKind, format, node string, err error, hint string) *failure {
+	return &failure{kind: kind, message: fmt.Sprintf(format, node, err), hint: hint, cause: err}
+}
+
+func roundTrip(ctx context.Context, pool *http.Transport, node string, r request, secret string) (response, error) {
 	url := fmt.Sprintf("%s%s?timeout=%dms", node, r.path, nodeTimeout(r, timeLeft(ctx)).Milliseconds())
 	if r.isLocal {
 		url += "&consistency=local"
@@ -157,7 +190,7 @@ func (t *httpTransport) exchange(ctx context.Context, node string, r request, se
 	if secret != "" {
 		outgoing.Header.Set("Authorization", "Bearer "+secret)
 	}
-	incoming, err := t.pool.Load().RoundTrip(outgoing)
+	incoming, err := pool.RoundTrip(outgoing)
 	if err != nil {
 		return response{}, err
 	}
