@@ -51,13 +51,14 @@ class DnsSteps:
 
     def do_reconnect(self) -> None:
         give_up = time.monotonic() + PATIENCE
-        # A connection can join a lookup from the previous mode, so one round may cause no query.
+        # A connection can use a lookup from the previous mode, so a round may cause no query.
         while time.monotonic() < give_up:
             for proxy in self.proxies.values():
                 proxy.disconnect()
             self.run.do_lease(count=1)
             if self.resolver.mode.queried:
                 return
+            time.sleep(0.1)
         raise AssertionError("new connections caused no lookup")
 
     def do_move(self, nodes: list[int]) -> None:
