@@ -300,12 +300,15 @@ class Transport(AioCase):
 
     def lease_by_name(self, resolve):
         """Leases from a host name. `resolve` returns its addresses, and connections time out after 0.2 s."""
+        real = socket.getaddrinfo
 
-        async def getaddrinfo(*_arguments, **_options):
-            return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", address) for address in await resolve()]
+        def getaddrinfo(host, *arguments, **options):
+            if host != "node.invalid":
+                return real(host, *arguments, **options)
+            return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", address) for address in asyncio.run(resolve())]
 
         async def main():
-            with mock.patch.object(asyncio.get_running_loop(), "getaddrinfo", getaddrinfo):
+            with mock.patch.object(socket, "getaddrinfo", getaddrinfo):
                 async with self.aio_client("node.invalid:1") as client:
                     return await client.lease("photos")
 

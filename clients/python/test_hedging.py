@@ -100,6 +100,9 @@ class ScriptedTransport:
     def avoid(self, _attempt):
         pass
 
+    def look_up(self, _nodes):
+        pass
+
     def after_fork(self):
         pass
 

@@ -5,6 +5,7 @@ With HIGHWATER_TEST_URL, the addresses of a cluster, also against that: tests/sy
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import json
 import os
@@ -229,10 +230,12 @@ def trickle(handler: Handler, _asked: Asked) -> None:
 
 def wait_for_client_threads() -> None:
     """A refill that outlives its nodes retries until its deadline, and later tests would observe it."""
-    for thread in threading.enumerate():
-        if thread.name.startswith("highwater-"):
-            thread.join(PATIENCE / 2)
-            assert not thread.is_alive(), f"the test leaked the thread {thread.name}"
+    until = time.monotonic() + PATIENCE / 2
+    # A thread may start another one before it ends, such as the one that runs the log handlers.
+    while threads := [thread for thread in threading.enumerate() if thread.name.startswith("highwater-")]:
+        assert time.monotonic() < until, f"the test leaked the thread {threads[0].name}"
+        with contextlib.suppress(RuntimeError):  # it is still starting
+            threads[0].join(PATIENCE / 2)
 
 
 def in_threads(count: int, work: Callable[[], None]) -> None:
@@ -637,6 +640,7 @@ class Leases(Case):
 
         for given, learned in (("one.example:7101", []), ("127.0.0.1:7100", elsewhere)):
             client = self.client(given)
+            client._transport.look_up = mock.Mock()
             with mock.patch.object(client._discovery, "call", return_value=answer):
                 run_blocking(client._discovery.refresh())
 

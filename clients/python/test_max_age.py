@@ -9,7 +9,7 @@ from unittest import mock
 import highwater
 from highwater.testing import FakeCluster
 from test_fork import in_child
-from test_highwater import PATIENCE, in_threads
+from test_highwater import PATIENCE, in_threads, wait_for_client_threads
 
 
 async def settle():
@@ -117,8 +117,10 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
         await photos.next_ids(50)
         self.time += 0.125
         with mock.patch.object(self.client, "_lease_range", side_effect=highwater.Unavailable("down")):
-            with self.assertLogs("highwater"), self.assertRaises(highwater.Unavailable):
-                await photos.next_ids(51)
+            with self.assertLogs("highwater"):
+                with self.assertRaises(highwater.Unavailable):
+                    await photos.next_ids(51)
+                wait_for_client_threads()
         self.time += 60
 
         await photos.next_id()

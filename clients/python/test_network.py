@@ -70,15 +70,19 @@ class Names(Case):
 
         self.assertEqual(client.lease("photos").first, 1)
 
-    def test_slow_lookup_serves_later_attempts_at_every_node(self):
-        resolve = self.client("a.invalid", "b.invalid")._transport._resolver.resolve
-        self.assertRaises(socket.gaierror, run_blocking, resolve("http://a.invalid", 0.01))
+    def test_slow_lookup_serves_a_later_attempt(self):
+        client = self.client("a.invalid")
+
+        def send(seconds):
+            attempt = Attempt("http://a.invalid", Request("GET", "/v1/cluster"), None, now() + seconds)
+            return run_blocking(client._router.send(attempt))
+
+        self.assertIn("DNS", send(0.01).text)
         self.dns_responds.set()
         wait_for_client_threads()
         self.dns_responds.clear()
 
-        for node in ("http://a.invalid", "http://b.invalid"):
-            self.assertEqual(run_blocking(resolve(node, 0.01)), self.addresses)
+        self.assertEqual(send(PATIENCE / 2).status, 200)
 
     @mock.patch.object(highwater, "FIRST_SHARE", 0.1)
     def test_frozen_first_address_is_skipped(self):
@@ -101,7 +105,8 @@ class Names(Case):
 
     def test_lease_needs_no_thread(self):
         self.dns_responds.set()
-        with mock.patch.object(highwater._threads.ThreadTask, "start", side_effect=RuntimeError):
+        no_jobs = mock.patch.object(highwater._jobs.Job, "_start_thread", side_effect=RuntimeError)
+        with no_jobs, mock.patch.object(highwater._threads.ThreadTask, "start", side_effect=RuntimeError):
             self.assertEqual(self.client("a.invalid").lease("photos").first, 1)
 
 

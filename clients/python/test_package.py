@@ -11,7 +11,6 @@ import os
 import pickle
 import subprocess
 import sys
-import threading
 import typing
 import unittest
 from pathlib import Path
@@ -196,12 +195,6 @@ class Logging(ServerCase):
         logger.addHandler(handler)
         return handler
 
-    def wait_for_chained_refills(self):
-        deadline = now() + PATIENCE
-        while any(thread.name.startswith("highwater-") for thread in threading.enumerate()):
-            self.assertLess(now(), deadline, "each refill starts another")
-            wait_for_client_threads()
-
     def test_refill_does_not_wait_for_a_handler_that_takes_an_id(self):
         for is_uwsgi_master in (False, True):
             with self.subTest(is_uwsgi_master=is_uwsgi_master):
@@ -218,6 +211,7 @@ class Logging(ServerCase):
 
                 wait_for_client_threads()
                 photos.close()
+                wait_for_client_threads()
                 self.assertEqual({record.levelname for record in messages}, {"DEBUG", "INFO"})
 
     def test_handler_that_takes_an_id_does_not_feed_itself(self):
@@ -235,7 +229,7 @@ class Logging(ServerCase):
 
                 handler = self.handle_with(take_id, logging.DEBUG)
                 photos.try_next_id()
-                self.wait_for_chained_refills()
+                wait_for_client_threads()
                 logging.getLogger("highwater").removeHandler(handler)
 
                 self.assertEqual(levels, expected)

@@ -126,6 +126,7 @@ class Worker(contextlib.ExitStack):
         self.enter_context(mock.patch("highwater._supply.Reserve", lambda length: RecordingReserve(length, self)))
         logger = logging.getLogger("highwater")
         logger.addFilter(self._collect_warning)
+        self.enter_context(mock.patch.object(highwater._log._writer, "wake", return_value=False))  # logs without a thread
         self.callback(logger.removeFilter, self._collect_warning)
 
     def _collect_warning(self, record: logging.LogRecord) -> bool:

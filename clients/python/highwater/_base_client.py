@@ -20,6 +20,7 @@ from ._discovery import Discovery
 from ._fence import Fence
 from ._fork import ForkDetector
 from ._http import HttpTransport
+from ._last_address import AddressCheck
 from ._max_age import ExpiringSupply, parse_max_age
 from ._protocol import Failure, Refill, Request, Response, parse_grant, sequence_path
 from ._reserve_setting import client_reserve, handle_reserve, parse_reserve
@@ -96,10 +97,11 @@ class BaseClient(Generic[Handle]):
         self._discards: Counter[str | None] = Counter()  # by sequence, and None for all
         trust = TrustStore(ca_file)
         if any(node.startswith("https:") for node in listed):
-            trust.context()  # reports an unusable file now
+            trust.load()  # reports an unusable file now
         self._scheduler = self._scheduler_type()
-        resolver = Resolver(self._scheduler, lambda: self._router.nodes)
-        transport = HttpTransport(self._scheduler, trust, resolver)
+        resolver = Resolver(self._scheduler, self._fence, lambda: self._router.nodes)
+        address_check = AddressCheck(self._scheduler, self._fence, credentials)
+        transport = HttpTransport(self._scheduler, trust, resolver, address_check)
         self._fork = ForkDetector()
         self._slots = Slots()
         self._router: Router = Router(listed, credentials, transport, self._scheduler, self._fence, self._fork)

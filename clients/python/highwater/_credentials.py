@@ -1,11 +1,16 @@
-"""Loads and reloads the token and the CA certificates."""
+"""Loads and reloads the token and the CA certificates. Only the first read of a file can block its caller."""
 
 from __future__ import annotations
 
 import os
 import ssl
-from contextlib import suppress
 from typing import NamedTuple
+
+from ._jobs import Job
+from ._runtime import Scheduler, now, seconds_until
+
+# A new connection waits this many seconds from the start of the CA file's check, and then uses the CAs that it has.
+_CA_CHECK_WAIT_MAX = 0.2
 
 
 class Token:
@@ -14,13 +19,22 @@ class Token:
     def __init__(self, value: str | None, file: str | None) -> None:
         self._file = file or (None if value else os.environ.get("HIGHWATER_TOKEN_FILE"))
         self.value = _read_token(self._file) if self._file else value and _validate(value)
+        self._reread = Job("highwater-token", self._read)
 
-    def reload(self, rejected: str | None) -> bool:
-        """Reads the token file again, and returns whether the token now differs from the rejected one."""
-        with suppress(OSError, ValueError):
-            if self._file:
-                self.value = _read_token(self._file)
+    async def reload(self, rejected: str | None, scheduler: Scheduler, until: float) -> bool:
+        """Returns whether the token differs from the rejected one. If necessary, it waits for a read of the file."""
+        began = now()
+        while self._file and self.value == rejected and now() < until:
+            read = self._reread.start_or_run()
+            await read.wait(scheduler, until)
+            if read.started >= began:  # an earlier read may have missed the new token
+                break
         return self.value != rejected
+
+    def _read(self) -> None:
+        """Keeps the token if it raises an error."""
+        if self._file:
+            self.value = _read_token(self._file)
 
 
 def _read_token(path: str) -> str:
@@ -51,16 +65,23 @@ class TrustStore:
     def __init__(self, file: str | None) -> None:
         self._file = file or os.environ.get("HIGHWATER_CA_CERT")
         self._loaded: _LoadedContext | None = None
+        self._check = Job("highwater-ca", self.load)
 
-    def context(self) -> ssl.SSLContext:
+    def load(self) -> ssl.SSLContext:
+        """Reads the file in the calling thread, unless it is unchanged."""
         loaded = self._loaded
-        try:
-            status = os.stat(self._file) if self._file else None
-            version = (status.st_mtime_ns, status.st_ino) if status else (0, 0)
-            if loaded is None or loaded.version != version:
-                self._loaded = loaded = _LoadedContext(version, ssl.create_default_context(cafile=self._file))
-        except OSError:
-            # The file may be missing or incomplete while it is replaced. The next connection tries again.
-            if loaded is None:
-                raise
+        status = os.stat(self._file) if self._file else None
+        version = (status.st_mtime_ns, status.st_ino) if status else (0, 0)
+        if loaded is None or loaded.version != version:
+            self._loaded = loaded = _LoadedContext(version, ssl.create_default_context(cafile=self._file))
         return loaded.context
+
+    async def context(self, scheduler: Scheduler, until: float) -> ssl.SSLContext:
+        """Returns the context for a new connection of an attempt that ends at `until`."""
+        if self._loaded is None:
+            return self.load()
+        if self._file:
+            # The check fails if the file is missing or incomplete while it is replaced. The next connection tries again.
+            check = self._check.start_or_run()
+            await check.wait(scheduler, min(check.started + _CA_CHECK_WAIT_MAX, now() + seconds_until(until) / 4))
+        return self._loaded.context

@@ -14,8 +14,8 @@ from ._fence import Fence
 from ._fork import ForkDetector
 from ._hedging import run_call
 from ._log import flush_deferred, log
-from ._probe import POLL_SECONDS, STATUS_PATH, Probe
-from ._protocol import Failure, Request, Response, Result, explain
+from ._probe import POLL_SECONDS, Probe
+from ._protocol import STATUS_PATH, Failure, Request, Response, Result, explain
 from ._router import Router
 from ._runtime import Attempt, Scheduler, now, seconds_until
 from ._timing import Deadline, backoff, jitter
@@ -298,6 +298,7 @@ class Discovery:
         with self._fork.lock:
             kept = [node for node in router.nodes if node in known]
             router.nodes = list(dict.fromkeys(kept + known))[: _constants.NODES_MAX]
+        router.transport.look_up(router.nodes)
         return True
 
     def _usable_members(self, status: Mapping[str, Any]) -> list[tuple[object, str]]:

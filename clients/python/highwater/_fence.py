@@ -65,6 +65,11 @@ class Fence:
         self._histories: OrderedDict[str, _History] = OrderedDict()  # the least recently leased first
         self._open_sequences = open_sequences
 
+    def cluster(self) -> str | None:
+        """Returns the id of the pinned or current cluster, or None if the client knows none yet."""
+        latest = self._latest
+        return self.pinned or (latest.id if latest else None)
+
     def highest(self, sequence: str) -> int | None:
         history = self._histories.get(sequence)
         return None if history is None else history.highest

@@ -76,7 +76,7 @@ class HedgedCall:
                 return None
             ended = await self._wait(start)
             if ended is not None:
-                result = self._record(*ended)
+                result = await self._record(*ended)
                 if result is not None:
                     return result
                 if self._rejection:
@@ -95,7 +95,7 @@ class HedgedCall:
             ended = await self._wait(give_up_time(rejected, received, self._in_flight[0]))
             if ended is None:
                 break
-            result = self._record(*ended)
+            result = await self._record(*ended)
             if result is not None:
                 return result
         return None
@@ -131,15 +131,15 @@ class HedgedCall:
         self._retry_slot = None
         self._race.start(attempt, lambda: self._router.send(attempt))
 
-    def _record(self, attempt: Attempt, result: Result) -> Result | None:
+    async def _record(self, attempt: Attempt, result: Result) -> Result | None:
         """Returns the result if it ends the call immediately."""
         self._in_flight.remove(attempt)
         if isinstance(result, Failure):
-            return self._record_failure(attempt, result)
+            return await self._record_failure(attempt, result)
         self.winner = attempt.node
         return result
 
-    def _record_failure(self, attempt: Attempt, failure: Failure) -> Failure | None:
+    async def _record_failure(self, attempt: Attempt, failure: Failure) -> Failure | None:
         request = self._request
         self._failures.append(failure)
         if request.refill and failure.problem:
@@ -147,7 +147,7 @@ class HedgedCall:
         log(logging.DEBUG, "%s %s failed: %s", request.method, request.path, failure.text)
         if self._is_too_large(failure):
             return failure._replace(final=True)
-        if failure.is_unauthenticated and self._router.token.reload(attempt.token):
+        if failure.is_unauthenticated and await self._router.has_new_token(attempt):
             self._not_before[attempt.node] = _UNTRIED
         elif not failure.final:
             self._back_off(attempt.node, failure)

@@ -13,14 +13,15 @@ import socket
 import ssl
 import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from email.message import Message
 
 from . import _constants
 from ._addresses import Endpoint
 from ._credentials import TrustStore
-from ._protocol import Failure, Result, connect_failed, parse_response, response_lost
+from ._last_address import AddressCheck
+from ._protocol import Failure, Result, parse_response, response_lost
 from ._resolver import Resolver
 from ._runtime import Address, Attempt, Scheduler, T, now, seconds_until
 
@@ -30,31 +31,41 @@ _STATUS_LINE = re.compile(rb"HTTP/1\.([01]) ([1-9]\d\d)\b")
 class HttpTransport:
     """Pools connections. Each change to the pool is atomic, so it needs no lock."""
 
-    def __init__(self, scheduler: Scheduler, trust: TrustStore, resolver: Resolver) -> None:
+    def __init__(self, scheduler: Scheduler, trust: TrustStore, resolver: Resolver, address_check: AddressCheck) -> None:
         self._scheduler = scheduler
         self._trust = trust
         self._resolver = resolver
+        self._address_check = address_check
         self._failed: deque[Address] = deque(maxlen=_constants.NODES_MAX)  # the latest failure comes last
         self._idle: list[Connection] = []
         self._in_use: set[Connection] = set()
 
     async def send(self, attempt: Attempt) -> Result:
+        return await self._send(attempt, self._scheduler.socket_owner(), None)
+
+    async def _probe(self, attempt: Attempt, address: Address) -> Result:
+        """Sends the attempt to an unverified address, on a connection that never enters the pool."""
+        return await self._send(attempt, None, [address])
+
+    async def _send(self, attempt: Attempt, owner: object, addresses: list[Address] | None) -> Result:
         node = attempt.node
         pid = os.getpid()
         pool = self._idle
-        owner = self._scheduler.socket_owner()
         connection = None if owner is None else _take_idle(pool, node, owner)
         is_reusable = False
         try:
             is_new = connection is None
+            context = None
             if connection is None:
-                connection = await self._connect(attempt, owner)
+                addresses = addresses or await self._resolver.resolve(attempt, self._verify)
+                if Endpoint.of(node).uses_tls:
+                    context = await self._trust.context(self._scheduler, attempt.until)
+                connection = await self._connect(attempt, owner, addresses)
             if pid != os.getpid():  # a green thread survives a fork
                 return Failure(f"the process forked while it connected to {node}", False, hint="retry the call")
             self._in_use.add(connection)
             attempt.address = connection.address
             if is_new:
-                context = self._trust.context() if Endpoint.of(node).uses_tls else None
                 await connection.prepare(context, _connect_timeout(attempt))
                 if now() >= attempt.until:
                     raise TimeoutError("timed out")
@@ -70,7 +81,7 @@ class HttpTransport:
                     self.avoid(attempt)
                 return failure
             if isinstance(error, OSError):
-                return connect_failed(node, error)
+                return attempt.not_connected(error)
             raise
         finally:
             if connection is not None:
@@ -94,12 +105,19 @@ class HttpTransport:
                     pool.remove(connection)
                     connection.close()
 
-    async def _connect(self, attempt: Attempt, owner: object) -> Connection:
-        """Tries the node's addresses in turn, and those that have failed last."""
-        timeout = seconds_until(attempt.until) * 0.9  # leaves time for the request
-        found = await self._resolver.resolve(attempt.node, timeout)
+    def look_up(self, nodes: Sequence[str]) -> None:
+        self._resolver.look_up(nodes)
+
+    async def _verify(self, attempt: Attempt, last: list[Address]) -> Address:
+        return await self._address_check.choose(attempt, self._failed_last(last), self._probe)
+
+    def _failed_last(self, addresses: list[Address]) -> list[Address]:
         ranks = {address: rank for rank, address in enumerate(self._failed.copy())}
-        addresses = sorted(found, key=lambda address: ranks.get(address, -1))
+        return sorted(addresses, key=lambda address: ranks.get(address, -1))
+
+    async def _connect(self, attempt: Attempt, owner: object, found: list[Address]) -> Connection:
+        """Tries the node's addresses in turn, and those that have failed last."""
+        addresses = self._failed_last(found)
         failure = OSError("the host name has no address")
         for address in addresses:
             attempt.address = address
@@ -117,7 +135,6 @@ class HttpTransport:
         _trim(idle, 0)
 
     def after_fork(self) -> None:
-        self._resolver.after_fork()
         self.close_idle()
         while self._in_use:
             self._in_use.pop().close()  # a green thread survives a fork and would read the parent's response

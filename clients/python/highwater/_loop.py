@@ -7,7 +7,7 @@ import io
 import math
 import os
 import socket
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -174,9 +174,6 @@ class LoopScheduler:
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
-
-    async def getaddrinfo(self, host: str, port: int) -> Sequence[Any]:
-        return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
 
     async def connect(self, ip: str, port: int, timeout: float) -> socket.socket:
         family, *_, address = socket.getaddrinfo(ip, port, type=socket.SOCK_STREAM, flags=socket.AI_NUMERICHOST)[0]

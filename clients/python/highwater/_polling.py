@@ -12,7 +12,7 @@ from importlib import import_module
 from typing import Any, cast
 
 from ._protocol import Result
-from ._runtime import Attempt, Work, background, green_library, must_bypass_patch, now
+from ._runtime import Attempt, Work, background, green_library, must_bypass_patch, now, unpatched
 
 Sockets = Collection[socket.socket]
 
@@ -76,9 +76,7 @@ def _select_function(name: str) -> Any:
         return getattr(select, name)
     if not must_bypass_patch():
         return getattr(import_module("gevent.select" if library == "gevent" else "eventlet.green.select"), name)
-    if library == "gevent":
-        return import_module("gevent.monkey").get_original("select", name)
-    return getattr(import_module("eventlet.patcher").original("select"), name)
+    return unpatched(library, "select", name)
 
 
 class PollingRace:

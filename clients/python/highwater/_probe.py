@@ -7,12 +7,11 @@ from collections.abc import Callable
 
 from . import _constants
 from ._hedging import HedgedCall
-from ._protocol import Failure, Request, Result, explain, timed_out
+from ._protocol import STATUS_PATH, Failure, Request, Result, explain, timed_out
 from ._router import Router
 from ._runtime import Attempt, Interrupted, Scheduler, now
 from ._timing import Deadline
 
-STATUS_PATH = "/v1/cluster"
 POLL_SECONDS = 0.05
 
 

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, Union
 
 from . import Grant, Unavailable, _constants
 
+STATUS_PATH = "/v1/cluster"
 TIMEOUT_HINT = "check the node's load and the network path to it, or raise the deadline"
 # Releases 0.1.0 and 0.2.0 report the limit of a `quota` error only in its text.
 _QUOTA_SIZE = re.compile(r"at most (\d+)")
@@ -184,6 +185,14 @@ def connect_failed(node: str, error: OSError) -> Failure:
     hint = "check that the node's host is up and that no firewall blocks the port, or raise the deadline"
     hint = hint if is_timeout else _connect_hint(error)
     return Failure(f"cannot connect to {node} ({reason})", unknown=False, hint=hint, is_timeout=is_timeout)
+
+
+def last_address_failed(node: str, dns_error: Exception, error: OSError) -> Failure:
+    """Describes a failure at the addresses of an earlier lookup, which may be outdated."""
+    reason = str(error) or type(error).__name__
+    text = f"cannot resolve {node} ({dns_error}) or use its last address ({reason})"
+    hint = "check this machine's DNS servers, and then that the node is running"
+    return connect_failed(node, error)._replace(text=text, hint=hint)
 
 
 def _connect_hint(error: OSError) -> str:

@@ -1,89 +1,120 @@
-"""Looks up host names in background tasks, so that a lookup can outlive the attempt that started it."""
+"""Looks up host names in the background, and falls back to their last addresses.
+
+The rules are those of "Host names" in docs/internals/clients.md.
+"""
 
 from __future__ import annotations
 
+import _socket
 import ipaddress
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from typing import Any, NamedTuple
 
 from ._addresses import Endpoint
-from ._runtime import Address, Interrupted, Scheduler, Task, now
+from ._fence import Fence
+from ._jobs import CooperativeJob, Run
+from ._runtime import Address, Attempt, Scheduler, must_bypass_patch, now, seconds_until
+from ._timing import Deadline
 
-# For this many seconds, the result of a lookup is the fallback if the next one is slow.
-_FALLBACK_SECONDS = 10.0
-# A lookup is slow after this many seconds, or after 25% of its timeout.
-_SLOW_SECONDS = 0.25
-_POLL_SECONDS = 0.02
+# A client that knows no cluster cannot probe, so it uses last addresses only up to this age in seconds.
+_UNVERIFIED_AGE_MAX = 60.0
+# An answer that replaces rejected addresses counts as fresh for this many seconds, which outlasts a node's backoff.
+_REPLACEMENT_AGE_MAX = 1.0
+
+#: Returns one of the last addresses that the attempt may use, or raises `OSError`.
+Verify = Callable[[Attempt, list[Address]], Awaitable[Address]]
+
+
+class _Answer(NamedTuple):
+    addresses: list[Address]
+    arrived: float
+
+
+class _Name:
+    """The lookups of one node's host name."""
+
+    def __init__(self, node: str) -> None:
+        self._endpoint = Endpoint.of(node)
+        self.lookup = CooperativeJob("highwater-lookup", self._look_up)
+        self.last: _Answer | None = None
+        self.replacement: Run[_Answer] | None = None  # the lookup that was in flight when no last address passed
+
+    def _look_up(self) -> _Answer:
+        # gevent and eventlet do not patch the C module.
+        getaddrinfo = _socket.getaddrinfo if must_bypass_patch() else socket.getaddrinfo
+        found: Sequence[Any] = getaddrinfo(self._endpoint.host, self._endpoint.port, 0, socket.SOCK_STREAM)
+        if not found:
+            raise socket.gaierror(socket.EAI_NONAME, "the host name has no address")
+        # A link-local IPv6 address needs its scope id.
+        addresses = [(f"{ip}%{ipv6[1]}" if any(ipv6[1:]) else ip, port) for *_, (ip, port, *ipv6) in found]
+        self.last = answer = _Answer(addresses, now())
+        return answer
 
 
 class Resolver:
-    """Runs one lookup at a time per node and event loop. Each change is atomic, so it needs no lock."""
+    """Finds the addresses for new connections. Each change is atomic, so it needs no lock and survives a fork."""
 
-    def __init__(self, scheduler: Scheduler, nodes: Callable[[], list[str]]) -> None:
+    def __init__(self, scheduler: Scheduler, fence: Fence, nodes: Callable[[], list[str]]) -> None:
         self._scheduler = scheduler
+        self._fence = fence
         self._nodes = nodes
-        self._results: dict[str, tuple[float, list[Address]]] = {}  # each with its expiry
-        self.after_fork()
+        self._names: dict[str, _Name] = {}
 
-    def after_fork(self) -> None:
-        self._lookups: dict[tuple[str, object], Task[list[Address]]] = {}
+    def look_up(self, nodes: Sequence[str]) -> None:
+        for node in nodes:
+            if not _is_numeric(node):
+                self._name(node).lookup.start()
 
-    async def resolve(self, node: str, timeout: float) -> list[Address]:
-        """Returns the node's addresses, or raises `OSError`."""
-        if _is_numeric(node):
-            return [Endpoint.of(node)[:2]]
-        lookup = self._start(node)
-        if lookup is None:
-            return await self._look_up(node)
-        until = now() + timeout
-        if await self._completes(lookup, now() + min(timeout / 4, _SLOW_SECONDS)):
-            return lookup.result()
-        expires, fallback = self._results.get(node, (0.0, []))
-        if now() < expires:
-            return fallback
-        # The next attempts go to other nodes, and consecutive slow lookups would exceed the deadline.
-        for other in self._nodes():
-            if other != node and not _is_numeric(other):
-                self._start(other)
-        if await self._completes(lookup, until):
-            return lookup.result()
-        raise socket.gaierror(socket.EAI_AGAIN, "the DNS lookup timed out")
+    async def resolve(self, attempt: Attempt, verify: Verify) -> list[Address]:
+        """Returns the addresses that the attempt may use, or raises `OSError`."""
+        if _is_numeric(attempt.node):
+            return [Endpoint.of(attempt.node)[:2]]
+        name = self._name(attempt.node)
+        lookup = name.lookup.start_or_run()
+        attempt.dns_error = socket.gaierror(socket.EAI_AGAIN, "the DNS lookup timed out")
+        await lookup.wait(self._scheduler, lookup.started + Deadline(attempt.until).refresh_wait)
+        if self._usable_last(name) is None:
+            await lookup.wait(self._scheduler, now() + seconds_until(attempt.until) * 0.9)  # leaves time for the request
 
-    async def _completes(self, lookup: Task[list[Address]], until: float) -> bool:
-        """Waits in short steps, because in the blocking client each one stops the call's other attempts."""
-        while not lookup.done() and now() < until:
-            await lookup.wait(min(until - now(), _POLL_SECONDS))
-            await self._scheduler.sleep(0)
-        return lookup.done() and not lookup.was_interrupted()
-
-    def _start(self, node: str) -> Task[list[Address]] | None:
-        """Returns the node's lookup in flight, or None if the caller cannot start a thread."""
-        lookups = self._lookups
-        owner = self._scheduler.socket_owner()
-        lookup = lookups.get((node, owner))
-        if lookup is not None or owner is None:
-            return lookup
-        created = self._scheduler.create_task(lambda: self._look_up(node))
-        created.add_done_callback(lambda _: lookups.pop((node, owner), None))
+        fresh = lookup.value or _recent_replacement(name)
+        if fresh is not None:
+            attempt.dns_error = None
+            return fresh.addresses
+        attempt.dns_error = lookup.error or attempt.dns_error
+        last = self._usable_last(name)
+        if last is None:
+            raise attempt.dns_error
+        if self._fence.cluster() is None:
+            return last.addresses
         try:
-            lookup = lookups.setdefault((node, owner), created)
-            if lookup is created:
-                created.start("highwater-lookup")
-        except BaseException as error:
-            created.fail(Interrupted())
-            if isinstance(error, RuntimeError):
-                return None
+            return [await verify(attempt, last.addresses)]
+        except OSError:
+            # If every lookup is slow, the client could otherwise never follow the name to a restored cluster.
+            name.replacement = lookup
             raise
-        lookup.join_before_fork()
-        return lookup
 
-    async def _look_up(self, node: str) -> list[Address]:
-        found = await self._scheduler.getaddrinfo(*Endpoint.of(node)[:2])
-        # A link-local IPv6 address needs its scope id.
-        addresses = [(f"{ip}%{ipv6[1]}" if any(ipv6[1:]) else ip, port) for *_, (ip, port, *ipv6) in found]
-        self._results[node] = (now() + _FALLBACK_SECONDS, addresses)
-        return addresses
+    def _usable_last(self, name: _Name) -> _Answer | None:
+        last = name.last
+        if last is None or self._fence.cluster() is not None:
+            return last
+        return last if now() - last.arrived <= _UNVERIFIED_AGE_MAX else None
+
+    def _name(self, node: str) -> _Name:
+        name = self._names.get(node)
+        if name is not None:
+            return name
+        # Only a new name needs more memory, so this is the time to forget former members.
+        for former in self._names.copy().keys() - self._nodes():
+            self._names.pop(former, None)
+        return self._names.setdefault(node, _Name(node))
+
+
+def _recent_replacement(name: _Name) -> _Answer | None:
+    lookup = name.replacement
+    answer = None if lookup is None else lookup.value
+    return answer if answer is not None and now() - answer.arrived <= _REPLACEMENT_AGE_MAX else None
 
 
 def _is_numeric(node: str) -> bool:

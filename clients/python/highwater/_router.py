@@ -35,6 +35,10 @@ class Router:
         self._fork.check()  # a green thread survives a fork, and must not take the parent's connection
         return await self.transport.send(attempt)
 
+    async def has_new_token(self, rejected: Attempt) -> bool:
+        """Whether the attempt's token has been replaced. It waits for the token file until the attempt's deadline."""
+        return await self.token.reload(rejected.token, self._scheduler, rejected.until)
+
     def avoid(self, attempt: Attempt) -> None:
         """Steers later attempts away from the node and address of one that has no response."""
         self.demote(attempt.node)

@@ -23,9 +23,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
+from importlib import import_module
 from typing import Any, Protocol, TypeVar
 
-from ._protocol import Failure, Request, Result, connect_failed, timed_out
+from ._protocol import Failure, Request, Result, connect_failed, last_address_failed, timed_out
 
 T = TypeVar("T")
 Address = tuple[str, int]
@@ -64,6 +65,20 @@ def green_library() -> str | None:
         if is_green(item):
             return item.__module__.partition(".")[0]
     return None
+
+
+def green_threads() -> str | None:
+    """Returns "gevent" or "eventlet" if that library has patched `threading`."""
+    return threading.Lock.__module__.partition(".")[0] if is_green(threading.Lock) else None
+
+
+def unpatched(library: str | None, module: str, name: str) -> Any:
+    """Returns a function of the standard library as it was before `library` patched it."""
+    if library == "gevent":
+        return import_module("gevent.monkey").get_original(module, name)
+    if library == "eventlet":
+        return getattr(import_module("eventlet.patcher").original(module), name)
+    return getattr(import_module(module), name)
 
 
 def must_bypass_patch() -> bool:
@@ -143,9 +158,6 @@ class Scheduler(Protocol):
     async def sleep(self, seconds: float) -> None:
         """Lets the other attempts of a race run, even if `seconds` is 0."""
 
-    async def getaddrinfo(self, host: str, port: int) -> Sequence[Any]:
-        """Looks up the host's TCP addresses, with no timeout."""
-
     async def connect(self, ip: str, port: int, timeout: float) -> socket.socket: ...
 
     async def send(self, sock: socket.socket, data: bytes, until: float) -> None: ...
@@ -164,6 +176,7 @@ class Attempt:
         self.until = until
         self.is_hedge = is_hedge  # whether another attempt of its call was in flight at its start
         self.address: Address | None = None  # the one that it is connected or connecting to
+        self.dns_error: Exception | None = None  # set while it has no fresh answer for the node's host name
         self.was_sent = False  # whether the node may have received the request
 
     def __repr__(self) -> str:
@@ -172,7 +185,16 @@ class Attempt:
 
     def unanswered(self) -> Failure:
         """Describes the attempt if it is given up now."""
-        return timed_out(self.node) if self.was_sent else connect_failed(self.node, TimeoutError("timed out"))
+        if self.was_sent:
+            return timed_out(self.node)
+        cause = self.dns_error if isinstance(self.dns_error, OSError) else TimeoutError("timed out")
+        return connect_failed(self.node, cause)._replace(is_timeout=True)
+
+    def not_connected(self, error: OSError) -> Failure:
+        """Describes the attempt if this error has kept it from connecting."""
+        if self.dns_error is None or self.dns_error is error:
+            return connect_failed(self.node, error)
+        return last_address_failed(self.node, self.dns_error, error)
 
 
 class Race(Protocol):
@@ -195,6 +217,9 @@ class Transport(Protocol):
 
     def avoid(self, attempt: Attempt) -> None:
         """Makes later attempts prefer other addresses and new connections, because this one has no response."""
+
+    def look_up(self, nodes: Sequence[str]) -> None:
+        """Looks up the nodes' host names in the background, so that the client has addresses if DNS fails later."""
 
     def close_idle(self) -> None:
         """Also keeps the connections that are in use from being reused."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from . import MAY_PASS, Closed, Fenced, HighwaterError, Refused, Unavailable, _constants
 from ._buffer import Buffer, locked
 from ._cause import Cause
-from ._log import flush_deferred, in_handler, log
+from ._log import flush_deferred, in_handler, log, wait_for_handlers
 from ._protocol import TIMEOUT_HINT, Refill
 from ._reserve import Kind, Plan, Reserve
 from ._reserve_log import Limit, ReserveLog, Shortfall
@@ -130,7 +130,7 @@ class Supply:
                     error = step.failure or self._failure or Unavailable(text)
         finally:
             call.leave()
-        flush_deferred()
+        await wait_for_handlers(source.scheduler, call.until)
         raise self._note_raised(self._cause.add_to(error, began))
 
     def stop_refills(self, source: Source) -> None:
@@ -144,7 +144,7 @@ class Supply:
         refill = self._live_refill()
         if refill is not None and refill is not self._last_read:  # a read brings no ids
             await refill.wait(source.deadline())
-        flush_deferred()
+        await wait_for_handlers(source.scheduler, now() + source.deadline())
         source.fork.check()
         return self.discard()
 

@@ -8,9 +8,8 @@ import io
 import os
 import socket
 import threading
-from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, cast
+from typing import cast
 
 from . import _constants
 from ._fork import is_uwsgi_master
@@ -85,13 +84,10 @@ class ThreadScheduler:
         # A green socket works only in the OS thread that created it.
         return socket.socket, threading.get_native_id() if is_green(socket.socket) else 0
 
-    async def getaddrinfo(self, host: str, port: int) -> Sequence[Any]:
-        # gevent and eventlet do not patch the C module.
-        look_up = _socket.getaddrinfo if must_bypass_patch() else socket.getaddrinfo
-        return look_up(host, port, 0, socket.SOCK_STREAM)
-
     async def connect(self, ip: str, port: int, timeout: float) -> socket.socket:
-        family, kind, protocol, _, address = (await self.getaddrinfo(ip, port))[0]
+        # gevent's function would queue behind the application's lookups, which hang during a DNS outage.
+        found = _socket.getaddrinfo(ip, port, 0, socket.SOCK_STREAM, 0, socket.AI_NUMERICHOST)
+        family, kind, protocol, _, address = found[0]
         socket_type = _socket.socket if must_bypass_patch() else socket.socket
         sock = cast(socket.socket, socket_type(family, kind, protocol))
         try:

@@ -37,6 +37,7 @@ class Deadline:
         seconds = until - now()
         self.until = until
         self.hedge_delay = min(_constants.FIRST_SHARE, seconds / 3)
+        self.refresh_wait = self.hedge_delay / 4  # how long a connection prefers a lookup to the last addresses
         self._shortest_retry = min(seconds / 50, 0.1)
 
     def hedge_time(self, node: str, in_flight: Sequence[Attempt]) -> float:

@@ -13,6 +13,7 @@ import enum
 import json
 import threading
 import uuid
+from collections.abc import Sequence
 from email.message import Message
 from typing import Any, TypeVar, Union
 
@@ -110,6 +111,9 @@ class _FakeTransport:
         return parse_response(attempt.node, reply.status, headers, json.dumps(reply.body).encode())
 
     def avoid(self, attempt: Attempt) -> None:
+        pass
+
+    def look_up(self, nodes: Sequence[str]) -> None:
         pass
 
     def close_idle(self) -> None:

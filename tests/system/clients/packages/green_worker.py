@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import sys
+import tempfile
 import time
 
 LIBRARY = sys.argv[1]
@@ -131,6 +132,26 @@ def exits_while_a_native_refill_hangs():
     photos.lease()
     os.kill(NODE_PID, signal.SIGSTOP)
     assert photos.try_next_id() is None
+
+
+def token_file_hangs():
+    """Opening a FIFO blocks its OS thread, so a read in a green thread would stop the process."""
+    spawn = patch()
+    with tempfile.TemporaryDirectory() as directory:
+        path = os.path.join(directory, "token")
+        with open(path, "w", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            file.write("revoked")
+        client = importlib.import_module("highwater").Client(token_file=path, deadline=20)
+        os.remove(path)
+        os.mkfifo(path, 0o600)
+        job = spawn(lambda: client.lease("photos"))
+        until = time.monotonic() + 20
+        while not client._router.token._reread._runs:
+            assert time.monotonic() < until, "the client does not read the token file"
+            time.sleep(0.001)
+        with open(os.environ["HIGHWATER_TOKEN_FILE"]) as valid, open(path, "w") as fifo:
+            fifo.write(valid.read())
+        job()
 
 
 def first_node_hangs():

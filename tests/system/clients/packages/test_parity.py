@@ -3,7 +3,9 @@
 import asyncio
 import dataclasses
 import inspect
+import socket
 import time
+from unittest import mock
 
 import highwater
 import highwater.aio
@@ -145,3 +147,30 @@ class Parity(Case):
         result = asyncio.run(client._router.send(Attempt(client._router.nodes[0], request, None, now() + PATIENCE)))
 
         self.assertRegex(str(result.to_error()), "CERTIFICATE_VERIFY_FAILED.*ca_file=")
+
+    def test_certificate_at_a_last_address_must_have_the_host_name(self):
+        certs = self.directory()
+        cli("cert", "ca", "--dir", certs)
+        cli("cert", "node", "127.0.0.1", "listed.invalid", "--name", "node", "--dir", certs)
+        node = Node(self, "--tls-cert", certs / "node.crt", "--tls-key", certs / "node.key", ca_file=certs / "ca.crt")
+        options = {"token_file": node.admin_token, "ca_file": node.ca_file, "cluster_id": node.cluster_id()}
+        real = socket.getaddrinfo
+        resolved = set()
+
+        def resolve_once(host, *arguments, **keywords):
+            if host.endswith(".invalid") and host in resolved:
+                raise socket.gaierror(socket.EAI_AGAIN, "no name server responds")
+            resolved.add(host)
+            return real("127.0.0.1", *arguments, **keywords)
+
+        def second_result(host):
+            url = node.url.replace("127.0.0.1", host)
+            client = highwater.aio.Client([url], deadline=PATIENCE, **options)
+            for _ in range(2):  # each event loop opens its own connection
+                result = asyncio.run(client._router.send(Attempt(url, Request("GET", "/livez"), token, now() + PATIENCE)))
+            return result
+
+        token = node.admin_token.read_text().strip()
+        with mock.patch.object(socket, "getaddrinfo", resolve_once):
+            self.assertEqual(second_result("listed.invalid").status, 200)
+            self.assertRegex(second_result("other.invalid").text, "last address.*CERTIFICATE_VERIFY_FAILED")

@@ -100,6 +100,7 @@ class GreenCase(RuntimeCase):
         "native_threads_call_no_log_handlers",
         "native_threads_verify_certificates",
         "exits_while_a_native_refill_hangs",
+        "token_file_hangs",
         "first_node_hangs",
         "hedges_past_a_hung_node",
         "native_thread_hedges_past_a_hung_node",
