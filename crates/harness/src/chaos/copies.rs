@@ -104,6 +104,11 @@ impl RunContext<'_> {
         subset: Subset,
         pause: Duration,
     ) -> Result<StepOutcome, HarnessError> {
+        // A peer that still takes a member for absent after an earlier fault would accept its copy.
+        if !self.wait_until_connected().await {
+            let reason = "the members were not all connected";
+            return Ok(StepOutcome::NoEffect(reason.to_owned()));
+        }
         let nodes = subset.of(&self.cluster.lock().await.running());
         let snapshots = self.snapshot_disks(&nodes, "copy").await?;
         let cluster = self.cluster.lock().await;
@@ -137,6 +142,22 @@ impl RunContext<'_> {
             .iter()
             .try_for_each(|snapshot| remove(&snapshot.copy))?;
         Ok(StepOutcome::Happened)
+    }
+
+    /// Waits until all running nodes are connected to each other. Returns `false` on timeout.
+    async fn wait_until_connected(&self) -> bool {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while Instant::now() < deadline {
+            let cluster = self.cluster.lock().await;
+            let running = cluster.running().len();
+            let status_client = cluster.status_client();
+            drop(cluster);
+            if status_client.count_fully_connected().await == running {
+                return true;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        false
     }
 
     /// Copies the directories of running nodes, each while its process is paused.

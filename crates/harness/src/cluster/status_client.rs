@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_client::connections::{Connections, Security};
-use highwater_common::wire::ClusterBody;
+use highwater_common::wire::{ClusterBody, ClusterStatusBody};
 use reqwest::header::{AUTHORIZATION, HeaderValue};
 use reqwest::{Method, Response};
 use serde::de::DeserializeOwned;
@@ -132,6 +132,21 @@ impl StatusClient {
     pub(crate) async fn statuses(&self) -> Vec<ClusterBody> {
         let request = self.nodes.iter().map(|(_, url)| self.status_of(url));
         join_all(request).await.into_iter().flatten().collect()
+    }
+
+    /// Returns the number of nodes that see all members, and no failed connection between them.
+    pub(crate) async fn count_fully_connected(&self) -> usize {
+        let request = self.nodes.iter().map(async |(_, url)| {
+            let url = format!("{url}/v1/cluster");
+            self.get_json::<ClusterStatusBody>(&url).await
+        });
+        let statuses = join_all(request).await.into_iter().flatten();
+        let connected = statuses.filter(|status| {
+            let mut members = status.cluster.members.iter();
+            status.peer_connection_failures.is_empty()
+                && members.all(|member| member.reachable == Some(true))
+        });
+        connected.count()
     }
 
     async fn status_of(&self, url: &str) -> Option<ClusterBody> {

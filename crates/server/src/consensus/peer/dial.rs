@@ -80,7 +80,7 @@ impl Dial<'_> {
         })
     }
 
-    /// Returns `at` if the member's data directory is there.
+    /// Returns `at` if the node at that address has the member's data directory.
     async fn probe(self, at: SocketAddr) -> Result<SocketAddr, HandshakeError> {
         let request = Hello::Probe(Probe {
             from: self.hello.from.node,

@@ -35,20 +35,20 @@ async fn connect(
 }
 
 /// Starts a node that has the member's id, but another data directory.
-async fn start_stranger() -> Node {
-    let stranger = Node::start_with(free_socket().await.0, slow_timing());
+async fn start_other_node() -> Node {
+    let other_node = Node::start_with(free_socket().await.0, slow_timing());
     let change = |identity: &mut Identity| identity.incarnation = incarnation(9);
-    stranger.identity.send_modify(change);
-    stranger
+    other_node.identity.send_modify(change);
+    other_node
 }
 
 #[tokio::test]
 async fn member_is_found_among_its_last_addresses() {
     let (_silent, silent_address) = free_socket().await;
-    let stranger = start_stranger().await;
+    let other_node = start_other_node().await;
     let node = Node::start_with(free_socket().await.0, slow_timing());
 
-    let answer = outdated(&[silent_address, stranger.address, node.address]);
+    let answer = outdated(&[silent_address, other_node.address, node.address]);
     let socket = connect(answer, pending()).await.unwrap();
 
     assert_eq!(socket.peer, node.address);
@@ -56,9 +56,9 @@ async fn member_is_found_among_its_last_addresses() {
 
 #[tokio::test]
 async fn other_node_at_the_last_address_gets_no_handshake() {
-    let stranger = start_stranger().await;
+    let other_node = start_other_node().await;
 
-    let error = connect(outdated(&[stranger.address]), pending()).await;
+    let error = connect(outdated(&[other_node.address]), pending()).await;
 
     assert_eq!(
         error.unwrap_err().to_string(),
