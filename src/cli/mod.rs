@@ -18,6 +18,7 @@ mod input;
 #[cfg(feature = "cli")]
 mod logging;
 mod mark_files;
+mod open_files;
 mod output;
 mod pin;
 mod screen;

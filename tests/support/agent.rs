@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::Child;
+use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
 use super::process::highwater_command;
@@ -23,7 +23,11 @@ impl Agent {
     }
 
     pub(crate) async fn spawn(arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
-        let mut child = highwater_command(arguments).spawn().unwrap();
+        Self::run(highwater_command(arguments)).await
+    }
+
+    pub(crate) async fn run(mut command: Command) -> Self {
+        let mut child = command.spawn().unwrap();
         let mut address = String::new();
         let mut out = BufReader::new(child.stdout.take().unwrap());
         let read = timeout(WAIT_TIMEOUT, out.read_line(&mut address)).await;

@@ -11,6 +11,7 @@ use serde_json::json;
 use crate::agent::{Agent, Listen};
 use crate::cli::args::{Connect, DurationError, block_on, parse_duration};
 use crate::cli::error::{CliError, Exit};
+use crate::cli::open_files;
 use crate::cli::output::Output;
 use crate::cli::settings::{Settings, Source};
 
@@ -89,6 +90,7 @@ pub(in crate::cli) fn run(
         ));
     }
     let client = args.connect.client_with_reserve(reserve)?;
+    open_files::raise_limit();
     let listen = args.socket.map_or(Listen::Tcp(args.listen), Listen::Unix);
     block_on(async {
         let agent = Agent::bind(client, args.max_age, &listen).await?;

@@ -23,6 +23,7 @@ use crate::support::node::{
     assert_fails_with, highwater_command, run_to_exit, usage_failure, wait_for,
 };
 use crate::support::openapi::{AGENT_DOCUMENT, assert_described_in};
+use crate::support::process::wrapped_command;
 
 const TEXT: &[&str] = &["accept: text/plain"];
 
@@ -170,6 +171,43 @@ async fn shutdown_does_not_wait_for_partial_request() {
         (output.as_str(), code),
         ("98 ids of p are unused\n", Some(0))
     );
+}
+
+/// Sends a request on an open connection, and returns whether the agent responds.
+async fn responds(connection: &mut TcpStream) -> bool {
+    let request = b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    // The agent may have closed the connection.
+    connection.write_all(request).await.ok();
+    let read = timeout(WAIT_TIMEOUT, connection.read(&mut [0; 4096])).await;
+    read.expect("the agent must respond or disconnect")
+        .is_ok_and(|bytes| bytes > 0)
+}
+
+#[tokio::test]
+async fn idle_connections_are_evicted_only_near_the_hard_limit_on_open_files() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let script = "ulimit -Sn 40; ulimit -Hn 120; exec \"$@\"";
+    let wrapper = ["sh", "-c", script, "sh"].map(str::to_owned);
+    let url = &cluster.urls()[0];
+    let arguments = ["agent", "--listen", "127.0.0.1:0", "--url", url];
+    let agent = Agent::run(wrapped_command(&wrapper, arguments)).await;
+    let address = agent.address.trim_start_matches("http://");
+    let mut idle = Vec::new();
+
+    for count in 1..=150 {
+        let mut connection = TcpStream::connect(address).await.unwrap();
+        assert!(responds(&mut connection).await, "connection {count}");
+        idle.push(connection);
+        if count == 80 {
+            assert!(responds(&mut idle[0]).await);
+        }
+    }
+
+    // This first call also needs a connection to the cluster.
+    assert_eq!(agent.next("p", 1).await, [1]);
+    assert!(!responds(&mut idle[1]).await);
+    assert!(responds(&mut idle[149]).await);
 }
 
 #[tokio::test]

@@ -87,6 +87,11 @@ pub fn lower_thread_priority(niceness: i32) {
     }
 }
 
+/// Returns the soft limit on open files, or `None` if there is none.
+pub fn open_files_limit() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
 /// Raises the soft limit on open files to the hard limit, or on macOS to at most 10,240. Never
 /// lowers it.
 ///

@@ -3,7 +3,7 @@
 //! Connections share that limit with the store and the peers. If clients used it up, the node could
 //! not write a snapshot and would exit. Clients therefore get only what remains after a reserve.
 
-use rustix::process::{Resource, getrlimit};
+use highwater_common::platform::node::open_files_limit;
 
 use super::ServerError;
 use crate::frontend::net::connections::CONNECTIONS_MAX;
@@ -18,7 +18,7 @@ const CONNECTIONS_MIN: u64 = 64;
 /// Returns the maximum number of concurrent API connections. Fails if the limit on open files is
 /// too low for a node.
 pub(super) fn connections_max() -> Result<usize, ServerError> {
-    connections_for_limit(getrlimit(Resource::Nofile).current)
+    connections_for_limit(open_files_limit())
 }
 
 /// Returns the connection limit for this limit on open files, where `None` means unlimited.

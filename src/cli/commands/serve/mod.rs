@@ -17,7 +17,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures::future::{Either, select};
-use highwater_common::platform::node::raise_open_files_limit;
 use highwater_server::config::Config;
 use highwater_server::node;
 use rustix::process::{Signal, getpid, kill_process};
@@ -29,6 +28,7 @@ pub(super) use self::config::address;
 use self::options::Options;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::logging::{self, Filter};
+use crate::cli::open_files;
 use crate::cli::settings::Settings;
 
 const EXAMPLES: &str = "\
@@ -71,10 +71,7 @@ pub(in crate::cli) fn run(args: Args, settings: &Settings) -> Result<Exit, CliEr
     for error in &settings.warnings {
         tracing::warn!(%error, "environment variable ignored");
     }
-    // Each connection needs a descriptor, and the default limit is often 1,024 or less.
-    if let Err(error) = raise_open_files_limit() {
-        tracing::warn!(%error, "cannot raise the open file limit");
-    }
+    open_files::raise_limit();
     let config = config::build(args.options)?;
     for error in config.check_member_urls()? {
         tracing::warn!(%error, "invalid member address");

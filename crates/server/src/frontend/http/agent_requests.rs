@@ -3,6 +3,7 @@
 //! The agent keeps its own parser for the count, because a node's would reject requests that the
 //! agent of release 0.1.0 accepts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -13,6 +14,7 @@ use axum::http::request::Parts;
 use axum::serve::Listener;
 use bytes::Bytes;
 use futures::FutureExt as _;
+use highwater_common::platform::node::open_files_limit;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Problem;
 use hyper::body::Incoming;
@@ -22,7 +24,9 @@ use tower_service::Service as _;
 use super::error::ApiError;
 use super::extract::{Timeout, read, routed_name};
 use super::headers::RequestId;
+use crate::frontend::net::connections::Connections;
 use crate::frontend::net::http1::{WatchedBody, serve_connection};
+use crate::frontend::net::stream::TrackedStream;
 use crate::tasks::Tasks;
 
 impl From<ApiError> for Box<Problem> {
@@ -31,15 +35,37 @@ impl From<ApiError> for Box<Problem> {
     }
 }
 
+/// The part of the limit on open files that callers cannot use, so that the agent can still connect
+/// to the cluster.
+const RESERVED_FILES_DIVISOR: u64 = 4;
+
+/// Returns the maximum number of connections from callers. A further one evicts an idle one.
+fn connections_max() -> usize {
+    let files = open_files_limit().unwrap_or(u64::MAX);
+    usize::try_from(files - files / RESERVED_FILES_DIVISOR).unwrap_or(usize::MAX)
+}
+
 /// Serves `router` until `closing` is cancelled, then finishes the requests in flight.
+///
+/// A connection has no timeouts. A local program may keep it for hours, or read a long list of ids
+/// as slowly as it uses them.
 pub async fn serve(mut listener: impl Listener, router: Router, closing: CancellationToken) {
+    let connections = Connections::with_limit(connections_max());
     let tasks = Tasks::default();
     while let Some((stream, _)) = closing.run_until_cancelled(listener.accept()).await {
+        let Ok(stream) = TrackedStream::admit(stream, &connections, Duration::MAX) else {
+            continue;
+        };
         let router = router.clone();
         let closing = closing.clone();
         tasks.spawn(async move {
+            let permit = Arc::clone(stream.permit());
             let respond = |request: Request<WatchedBody<Incoming>>| {
-                router.clone().call(request).map(|Ok(response)| response)
+                let busy = Arc::clone(&permit).mark_busy();
+                router.clone().call(request).map(|Ok(response)| {
+                    drop(busy);
+                    response
+                })
             };
             if let Err(error) = serve_connection(None, stream, respond, &closing).await {
                 tracing::debug!(%error, "client connection closed");

@@ -1,4 +1,4 @@
-//! A client's TCP stream, with eviction and a write timeout (bounded resources, I9).
+//! A client's stream, with eviction and a write timeout (bounded resources, I9).
 
 use std::future::poll_fn;
 use std::io;
@@ -17,31 +17,22 @@ use super::connections::{ConnectionPermit, Connections};
 /// Test: `unread_response_times_out`.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A TCP stream that counts against the connection limit. It closes if it is evicted or if the
+/// A stream that counts against the connection limit. It closes if it is evicted or if the
 /// client stops reading.
 #[derive(Debug)]
-pub(crate) struct TrackedStream {
-    stream: TcpStream,
+pub(crate) struct TrackedStream<S = TcpStream> {
+    stream: S,
+    write_timeout: Duration,
     /// The write timeout. It runs only while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
     permit: Arc<ConnectionPermit>,
 }
 
 impl TrackedStream {
-    /// Admits a new connection. Fails if all of `connections` are busy.
+    /// Admits a new connection to a node. Fails if all of `connections` are busy.
     pub(crate) fn new(stream: TcpStream, connections: &Connections) -> io::Result<Self> {
-        let permit = connections.open();
-        let permit = permit.ok_or_else(|| io::Error::other("too many connections"))?;
         stream.set_nodelay(true)?;
-        Ok(Self {
-            stream,
-            stalled: None,
-            permit: Arc::new(permit),
-        })
-    }
-
-    pub(crate) fn permit(&self) -> &Arc<ConnectionPermit> {
-        &self.permit
+        Self::admit(stream, connections, WRITE_TIMEOUT)
     }
 
     /// Returns the first byte without consuming it.
@@ -58,9 +49,31 @@ impl TrackedStream {
         let first = first.filled().first().copied();
         first.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
+}
 
-    /// Passes on the result of a write, or fails once the write has been blocked for
-    /// `WRITE_TIMEOUT` or the connection is evicted.
+impl<S> TrackedStream<S> {
+    /// Admits a new connection. Fails if all of `connections` are busy.
+    pub(crate) fn admit(
+        stream: S,
+        connections: &Connections,
+        write_timeout: Duration,
+    ) -> io::Result<Self> {
+        let permit = connections.open();
+        let permit = permit.ok_or_else(|| io::Error::other("too many connections"))?;
+        Ok(Self {
+            stream,
+            write_timeout,
+            stalled: None,
+            permit: Arc::new(permit),
+        })
+    }
+
+    pub(crate) fn permit(&self) -> &Arc<ConnectionPermit> {
+        &self.permit
+    }
+
+    /// Passes on the result of a write, or fails once the write has timed out or the connection is
+    /// evicted.
     fn apply_write_timeout<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -75,7 +88,7 @@ impl TrackedStream {
         }
         let timer = self
             .stalled
-            .get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+            .get_or_insert_with(|| Box::pin(sleep(self.write_timeout)));
         timer
             .as_mut()
             .poll(context)
@@ -83,7 +96,7 @@ impl TrackedStream {
     }
 }
 
-impl AsyncRead for TrackedStream {
+impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -101,7 +114,7 @@ impl AsyncRead for TrackedStream {
     }
 }
 
-impl AsyncWrite for TrackedStream {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
