@@ -9,7 +9,8 @@ use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::{Instant, timeout_at};
 
 use crate::Client;
-use crate::error::SetbackReason;
+use crate::connections::Connections;
+use crate::error::{Setback, SetbackReason};
 use crate::nodes::NodeUrl;
 use crate::request::Request;
 use crate::response::{AttemptOutcome, classify_response};
@@ -49,17 +50,28 @@ impl Client {
         attempt: &Attempt<'_>,
         facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
-        let &Attempt { request, node, .. } = attempt;
         let connections = match self.state().connections() {
             Ok(connections) => connections,
-            Err(error) => {
-                let cause = error.to_string();
-                return AttemptOutcome::NotApplied {
-                    reason: SetbackReason::NotConnected { cause },
-                    retry_after: None,
-                };
-            }
+            Err(error) => return AttemptOutcome::not_connected(error.to_string()),
         };
+        let outcome = self.exchange(&connections, attempt, facts).await;
+        if !outcome.is_failed_lookup() {
+            return outcome;
+        }
+        match Box::pin(self.approve_last_address(attempt)).await {
+            Ok(()) => self.exchange(&connections, attempt, facts).await,
+            Err(failure) => AttemptOutcome::not_connected(failure.message().to_owned()),
+        }
+    }
+
+    /// Sends the attempt once, over one of these connections.
+    pub(crate) async fn exchange(
+        &self,
+        connections: &Connections,
+        attempt: &Attempt<'_>,
+        facts: &mut ProblemFacts,
+    ) -> AttemptOutcome {
+        let &Attempt { request, node, .. } = attempt;
         let left = attempt.deadline.saturating_duration_since(Instant::now());
         let margin = MARGIN_MAX.min(left / 5);
         let node_timeout = left.saturating_sub(margin).max(NODE_TIMEOUT_MIN);
@@ -93,7 +105,7 @@ impl Client {
         let exchange = async {
             let response = self
                 .transport
-                .send(builder, &connections, &mut connection)
+                .send(builder, connections, &mut connection)
                 .await;
             classify_response(response, node, request.effect, request.response_mode, facts).await
         };
@@ -114,15 +126,23 @@ impl Client {
                 retry_after: None,
             };
         }
-        let failure = if self.shared().resolver.is_pending(node.host()) {
-            ConnectionFailure::LookupTimedOut
-        } else {
-            ConnectionFailure::TimedOut
+        let failure = self.shared().resolver.failure(node.host());
+        let failure = failure.unwrap_or(ConnectionFailure::TimedOut);
+        AttemptOutcome::not_connected(failure.message().to_owned())
+    }
+
+    /// Returns the failure to report at a deadline if no attempt has ended. It names DNS if no node
+    /// has a current address.
+    pub(crate) fn setback_without_response(&self, node: NodeUrl) -> Setback {
+        let shared = self.shared();
+        let failure = |node: &NodeUrl| shared.resolver.failure(node.host());
+        let all_fail = shared.nodes.usable().iter().all(|it| failure(it).is_some());
+        let reason = match failure(&node).filter(|_| all_fail) {
+            Some(failure) => SetbackReason::NotConnected {
+                cause: failure.message().to_owned(),
+            },
+            None => SetbackReason::Elapsed,
         };
-        let cause = failure.message().to_owned();
-        AttemptOutcome::NotApplied {
-            reason: SetbackReason::NotConnected { cause },
-            retry_after: None,
-        }
+        Setback { node, reason }
     }
 }

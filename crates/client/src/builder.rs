@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use highwater_common::secrets::{SecretError, TokenSecret};
-use highwater_common::trust::TrustError;
+use highwater_common::trust::{CaFileVerifier, TrustError};
 
 use crate::cluster_check::ClusterCheck;
 use crate::connections::Security;
@@ -182,9 +182,11 @@ impl ClientBuilder {
             .iter()
             .map(|text| text.parse())
             .collect::<Result<Vec<NodeUrl>, _>>()?;
-        let security = match &self.ca_certificate {
+        let ca_file = self.ca_certificate.as_deref().map(CaFileVerifier::open);
+        let ca_file = ca_file.transpose()?.map(Arc::new);
+        let security = match &ca_file {
             None if !urls.iter().any(NodeUrl::is_secure) => Security::Plain,
-            ca_file => Security::tls(ca_file.as_deref())?,
+            ca_file => Security::with_verifier(ca_file.clone())?,
         };
         let uses_network = matches!(self.transport, Transport::Network);
         let check = if uses_network && (count > 1 || self.cluster_id.is_some()) {
@@ -200,7 +202,7 @@ impl ClientBuilder {
         };
         let shared = Shared {
             security,
-            ca_certificate: self.ca_certificate,
+            ca_file,
             nodes,
             credentials,
             fence: Fence::new(self.cluster_id),

@@ -116,7 +116,7 @@ impl<'a> Call<'a> {
                 continue;
             };
             let sent = finished.sent;
-            if let Some(result) = self.handle(finished, facts) {
+            if let Some(result) = self.handle(finished, facts).await {
                 return result;
             }
             if self.no_change.is_some() {
@@ -149,7 +149,7 @@ impl<'a> Call<'a> {
                 finished = self.in_flight.next_result() => finished,
                 () = give_up => break,
             };
-            if let Some(result) = self.handle(finished, facts) {
+            if let Some(result) = self.handle(finished, facts).await {
                 return result;
             }
         }
@@ -277,7 +277,11 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the result of the call if the attempt decides it.
-    fn handle(&mut self, finished: Finished<'a>, facts: &mut ProblemFacts) -> Option<CallResult> {
+    async fn handle(
+        &mut self,
+        finished: Finished<'a>,
+        facts: &mut ProblemFacts,
+    ) -> Option<CallResult> {
         if finished.outcome.has_error_response() {
             *facts = finished.facts;
         }
@@ -292,11 +296,12 @@ impl<'a> Call<'a> {
                 last_error.record(&setback);
             }
         }
+        let sent_token = finished.authorization.as_ref();
         match finished.outcome {
             AttemptOutcome::Success(response) => self.handle_success(candidate, response),
             AttemptOutcome::Rejected(problem)
                 if problem.status == UNAUTHENTICATED
-                    && shared.credentials.reload(finished.authorization.as_ref()) =>
+                    && shared.credentials.reload(sent_token, self.deadline).await =>
             {
                 None
             }
@@ -417,7 +422,10 @@ impl<'a> Call<'a> {
         }
         let last = match self.failed_attempts.cause() {
             Some(cause) => Box::new(cause.clone()),
-            None => self.rotation.next().setback(SetbackReason::Elapsed),
+            None => {
+                let node = self.rotation.next().url.clone();
+                Box::new(self.client.setback_without_response(node))
+            }
         };
         ClientError::Unavailable {
             deadline: self.client.deadline,

@@ -7,6 +7,7 @@
 //! reqwest only builds requests and reads responses. It stays because the public `BuildError::Http`
 //! holds a `reqwest::Error`.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use highwater_common::trust::{self, CaFileVerifier};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client as Pool;
-use hyper_util::client::legacy::connect::{CaptureConnection, HttpConnector, capture_connection};
+use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use reqwest::header::{HeaderValue, USER_AGENT};
 use reqwest::{Body, Method, Request, RequestBuilder, Response, Url};
@@ -22,13 +23,11 @@ use rustls::ClientConfig;
 use rustls::client::Resumption;
 
 use crate::BuildError;
+use crate::connector::{Addresses, Connector};
+use crate::hedging::hedging_delay;
 use crate::resolver::Resolver;
 use crate::transport::SendError;
 
-/// The longest wait for a TCP connection, which excludes the DNS lookup and is divided among the
-/// host's addresses. After it the attempt fails, even if its budget allows more time.
-/// Not reached: the HTTP library enforces it.
-const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of idle connections per node. Further ones are closed.
 /// Test: `idle_connections_are_limited_after_a_burst`.
 pub(crate) const IDLE_CONNECTIONS_MAX: usize = 8;
@@ -56,14 +55,20 @@ impl Security {
     /// # Errors
     /// [`BuildError`] if the CA file is unusable or TLS cannot be configured.
     pub fn tls(ca_file: Option<&Path>) -> Result<Self, BuildError> {
+        let verifier = ca_file.map(CaFileVerifier::open).transpose()?;
+        Self::with_verifier(verifier.map(Arc::new))
+    }
+
+    /// Returns a TLS configuration with this verifier, or else with the system trust store.
+    pub(crate) fn with_verifier(verifier: Option<Arc<CaFileVerifier>>) -> Result<Self, BuildError> {
         let config = ClientConfig::builder_with_provider(trust::provider());
         let config = config
             .with_safe_default_protocol_versions()
             .map_err(|source| BuildError::Tls { source })?;
-        let config = match ca_file {
-            Some(file) => config
+        let config = match verifier {
+            Some(verifier) => config
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(CaFileVerifier::open(file)?)),
+                .with_custom_certificate_verifier(verifier),
             None => config.with_root_certificates(trust::system_root_store()),
         };
         let mut config = config.with_no_client_auth();
@@ -72,19 +77,17 @@ impl Security {
     }
 
     /// Returns the same settings for a forked child, without the parent's TLS sessions and their
-    /// lock.
-    pub(crate) fn after_fork(&self, ca_file: Option<&Path>) -> Self {
+    /// lock. The verifier of a CA file has a lock too, so the child passes its own.
+    pub(crate) fn after_fork(&self, verifier: Option<Arc<CaFileVerifier>>) -> Self {
         let Self::Tls(inherited) = self else {
             return Self::Plain;
         };
-        // The verifier of a CA file has a lock too. A child that dropped its privileges may be
-        // unable to reopen the file.
-        let reopened = ca_file.and_then(|file| Self::tls(Some(file)).ok());
-        reopened.unwrap_or_else(|| {
-            let mut config = ClientConfig::clone(inherited);
-            config.resumption = Resumption::default();
-            Self::Tls(Arc::new(config))
-        })
+        let mut config = ClientConfig::clone(inherited);
+        config.resumption = Resumption::default();
+        if let Some(verifier) = verifier {
+            config.dangerous().set_certificate_verifier(verifier);
+        }
+        Self::Tls(Arc::new(config))
     }
 }
 
@@ -92,8 +95,8 @@ impl Security {
 #[derive(Debug, Clone)]
 pub struct Connections {
     requests: reqwest::Client,
-    http: Arc<Pool<HttpConnector<Resolver>, Body>>,
-    https: Option<Arc<Pool<HttpsConnector<HttpConnector<Resolver>>, Body>>>,
+    http: Arc<Pool<Connector, Body>>,
+    https: Option<Arc<Pool<HttpsConnector<Connector>, Body>>>,
 }
 
 impl Connections {
@@ -103,7 +106,20 @@ impl Connections {
         security: &Security,
         resolver: &Resolver,
     ) -> Result<Self, BuildError> {
-        Self::with_idle(IDLE_CONNECTIONS_MAX, deadline, security, resolver)
+        let addresses = Addresses::Resolved {
+            resolver: resolver.clone(),
+            refresh_wait: hedging_delay(deadline) / 4,
+        };
+        Self::with_idle(IDLE_CONNECTIONS_MAX, deadline, security, addresses)
+    }
+
+    /// Creates pools that connect to `address` for any host name, and keep no connection.
+    pub(crate) fn to_address(
+        address: SocketAddr,
+        deadline: Duration,
+        security: &Security,
+    ) -> Result<Self, BuildError> {
+        Self::with_idle(0, deadline, security, Addresses::Fixed(address))
     }
 
     /// Creates pools that open a new connection for each request, because an idle connection may
@@ -112,18 +128,23 @@ impl Connections {
     /// # Errors
     /// [`BuildError::Http`] if the HTTP client cannot be built.
     pub fn without_keep_alive(deadline: Duration, security: &Security) -> Result<Self, BuildError> {
-        Self::with_idle(0, deadline, security, &Resolver::default())
+        let addresses = Addresses::Resolved {
+            resolver: Resolver::default(),
+            refresh_wait: deadline,
+        };
+        Self::with_idle(0, deadline, security, addresses)
     }
 
     fn with_idle(
         idle: usize,
         deadline: Duration,
         security: &Security,
-        resolver: &Resolver,
+        addresses: Addresses,
     ) -> Result<Self, BuildError> {
-        let mut tcp = HttpConnector::new_with_resolver(resolver.clone());
-        tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT_MAX.min(deadline / 4)));
+        let tcp = Connector {
+            addresses,
+            deadline,
+        };
         let mut pool = Pool::builder(TokioExecutor::new());
         pool.pool_max_idle_per_host(idle)
             .pool_idle_timeout(IDLE_TIME_MAX)
@@ -132,7 +153,6 @@ impl Connections {
         let https = match security {
             Security::Plain => None,
             Security::Tls(config) => {
-                tcp.enforce_http(false);
                 let tls = HttpsConnector::from((tcp, Arc::clone(config)));
                 Some(Arc::new(pool.build(tls)))
             }
@@ -170,8 +190,13 @@ impl Connections {
         let name = HeaderValue::from_static(CLIENT_USER_AGENT);
         request.headers_mut().insert(USER_AGENT, name);
         *connection = Some(capture_connection(&mut request));
+        let is_secure = request.uri().scheme_str() == Some("https");
         let response = match &self.https {
-            Some(https) if request.uri().scheme_str() == Some("https") => https.request(request),
+            Some(https) if is_secure => https.request(request),
+            None if is_secure => {
+                let cause = "TLS is not configured".to_owned();
+                return Err(SendError::NotConnected { cause });
+            }
             _ => self.http.request(request),
         };
         Ok(response.await?.map(Body::wrap).into())

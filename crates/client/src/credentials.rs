@@ -1,13 +1,17 @@
 //! The client's bearer token. A token file is read again when a node rejects the token, so a token
-//! can be rotated without restarting the worker.
+//! can be rotated without restarting the worker. That read has its own thread, because a file on a
+//! network volume can hang.
 
 use std::path::{Path, PathBuf};
-use std::sync::RwLock;
+use std::sync::{Arc, Mutex, RwLock};
+use std::thread;
 
 use highwater_common::platform;
 use highwater_common::secrets::{self, SecretError, TokenSecret};
 use highwater_common::sync::IgnorePoison as _;
 use reqwest::header::HeaderValue;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
 
 /// The client's token, if it has one.
 #[derive(Debug, Default)]
@@ -15,7 +19,9 @@ pub(crate) struct Credentials {
     file: Option<PathBuf>,
     /// The token that the client started with.
     initial: Option<HeaderValue>,
-    authorization: RwLock<Option<HeaderValue>>,
+    authorization: Arc<RwLock<Option<HeaderValue>>>,
+    /// The latest read of the file. Its channel closes when that read ends.
+    read: Mutex<Option<watch::Receiver<()>>>,
 }
 
 impl Credentials {
@@ -24,7 +30,8 @@ impl Credentials {
         Self {
             file: None,
             initial: header(token),
-            authorization: RwLock::new(header(token)),
+            authorization: Arc::new(RwLock::new(header(token))),
+            read: Mutex::default(),
         }
     }
 
@@ -56,7 +63,8 @@ impl Credentials {
         Self {
             file: self.file.clone(),
             initial: self.initial.clone(),
-            authorization: RwLock::new(authorization),
+            authorization: Arc::new(RwLock::new(authorization)),
+            read: Mutex::default(),
         }
     }
 
@@ -65,17 +73,34 @@ impl Credentials {
         self.authorization.read().ignore_poison().clone()
     }
 
-    /// Reloads the token file after a node rejected a token. Returns whether the file holds a
-    /// different token.
-    pub(crate) fn reload(&self, rejected: Option<&HeaderValue>) -> bool {
-        // A blocking read is acceptable: the file is small and local, and is read only after a
-        // rejection.
-        let token = self.file.as_deref().map(secrets::read_token);
-        let Some(Ok(token)) = token else { return false };
-        let reloaded = header(&token);
-        let has_changed = reloaded.as_ref() != rejected;
-        *self.authorization.write().ignore_poison() = reloaded;
-        has_changed
+    /// Reloads the token file after a node rejected a token. Returns whether the client has a
+    /// different token by the deadline.
+    pub(crate) async fn reload(&self, rejected: Option<&HeaderValue>, deadline: Instant) -> bool {
+        let Some(mut read) = self.start_read() else {
+            return false;
+        };
+        drop(timeout_at(deadline, read.changed()).await);
+        self.authorization().as_ref() != rejected
+    }
+
+    /// Returns the read in flight, or else starts one.
+    fn start_read(&self) -> Option<watch::Receiver<()>> {
+        let file = self.file.clone()?;
+        let mut latest = self.read.lock().ignore_poison();
+        if let Some(read) = latest.as_ref().filter(|read| read.has_changed().is_ok()) {
+            return Some(read.clone());
+        }
+        let (in_flight, read) = watch::channel(());
+        let authorization = Arc::clone(&self.authorization);
+        let thread = thread::Builder::new().name("highwater-token".to_owned());
+        let spawned = thread.spawn(move || {
+            if let Ok(token) = secrets::read_token(&file) {
+                *authorization.write().ignore_poison() = header(&token);
+            }
+            drop(in_flight);
+        });
+        spawned.ok()?;
+        Some(latest.insert(read).clone())
     }
 }
 

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use crate::attempt::{Attempt, AttemptKind};
 use crate::request::{Effect, Request};
 use crate::response::AttemptOutcome;
-use crate::{Client, ClientError};
+use crate::transport::Transport;
+use crate::{Client, ClientError, NodeUrl};
 
 /// How long a node may take to respond at its advertised address.
 const PROBE_TIME: Duration = Duration::from_secs(2);
@@ -33,10 +34,17 @@ impl Client {
     pub async fn learn_members(&self) -> Result<(), ClientError> {
         let cluster = self.cluster().await?;
         let nodes = &self.shared().nodes;
+        nodes.record_cluster(&cluster.cluster);
         if !nodes.has_prefix() && self.reaches_directly(&cluster).await {
             let first = self.first_node();
             let members = cluster.members.iter();
             nodes.learn(members.filter_map(|member| first.with_address(&member.api)));
+        }
+        // A member that this client has never used may be needed while DNS is down.
+        if matches!(self.transport, Transport::Network) {
+            let known = nodes.known();
+            let hosts: Vec<_> = known.iter().map(NodeUrl::host).collect();
+            self.shared().resolver.refresh(&hosts);
         }
         Ok(())
     }

@@ -132,6 +132,14 @@ impl Fence {
         self.pinned.as_deref()
     }
 
+    /// Returns the pinned cluster, or else the current one.
+    pub(crate) fn expected_cluster(&self) -> Option<String> {
+        self.pinned.clone().or_else(|| {
+            let seen = self.seen.lock().ignore_poison();
+            Some(seen.current_cluster.as_ref()?.id.clone())
+        })
+    }
+
     /// Returns whether this is the client's current cluster and the client has accepted grants.
     pub(crate) fn has_grants_from(&self, cluster: &str) -> bool {
         let seen = self.seen.lock().ignore_poison();

@@ -21,6 +21,11 @@ use crate::attempt::AttemptKind;
 /// Test: `unanswered_attempts_start_at_doubling_times`.
 const HEDGING_DELAY_MAX: Duration = Duration::from_millis(800);
 
+/// Returns the hedging delay of a call with this time limit. A short limit still allows 3 attempts.
+pub(crate) fn hedging_delay(time_limit: Duration) -> Duration {
+    HEDGING_DELAY_MAX.min(time_limit / 3)
+}
+
 /// The unanswered attempts of one call, oldest first. Dropping them closes their connections.
 pub(crate) struct InFlight<'a, T> {
     delay: Duration,
@@ -40,10 +45,10 @@ pub(crate) struct Sent<'a> {
 }
 
 impl<'a, T> InFlight<'a, T> {
-    /// Creates the set for a call with this time limit. A short limit still allows 3 attempts.
+    /// Creates the set for a call with this time limit.
     pub(crate) fn new(time_limit: Duration) -> Self {
         Self {
-            delay: HEDGING_DELAY_MAX.min(time_limit / 3),
+            delay: hedging_delay(time_limit),
             attempts: Vec::new(),
         }
     }

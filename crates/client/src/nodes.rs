@@ -39,6 +39,10 @@ impl NodeUrl {
         self.0.host_str().unwrap_or_default()
     }
 
+    pub(crate) fn port(&self) -> u16 {
+        self.0.port_or_known_default().unwrap_or_default()
+    }
+
     /// Returns whether the address has the default port of its scheme and no path prefix.
     pub(crate) fn is_bare_host(&self) -> bool {
         self.0.port().is_none() && self.prefix().is_empty()
@@ -152,6 +156,8 @@ enum NodeUrlFault {
 pub(crate) struct Nodes {
     configured: NodeList,
     known: RwLock<Arc<NodeList>>,
+    /// The cluster that last reported its members.
+    learned_from: RwLock<Option<String>>,
     /// Known nodes that belong to another cluster.
     excluded: RwLock<Vec<NodeUrl>>,
     spread: Spread,
@@ -185,6 +191,7 @@ impl Nodes {
         };
         Some(Self {
             known: RwLock::new(Arc::new(configured.clone())),
+            learned_from: RwLock::default(),
             excluded: RwLock::default(),
             configured,
             spread,
@@ -201,6 +208,7 @@ impl Nodes {
         Self {
             configured: self.configured.clone(),
             known: RwLock::new(known),
+            learned_from: RwLock::default(),
             excluded: RwLock::default(),
             spread: self.spread,
             begin: AtomicUsize::new(self.begin.load(Ordering::Relaxed)),
@@ -257,6 +265,16 @@ impl Nodes {
             }
         }
         *self.known.write().ignore_poison() = Arc::new(known);
+    }
+
+    /// Records the cluster that has reported its members.
+    pub(crate) fn record_cluster(&self, cluster: &str) {
+        *self.learned_from.write().ignore_poison() = Some(cluster.to_owned());
+    }
+
+    /// Returns the cluster that last reported its members. A client that only reads knows no other.
+    pub(crate) fn learned_from(&self) -> Option<String> {
+        self.learned_from.read().ignore_poison().clone()
     }
 
     /// Returns whether a configured URL has a path prefix, and therefore leads to a proxy.

@@ -1,121 +1,228 @@
-//! Resolves host names independently of attempts, so that a slow lookup serves a later attempt.
+//! Looks up host names independently of attempts, and keeps the last addresses of each name.
 //!
 //! Each host has at most one lookup in flight. It runs on its own thread, because a tokio runtime
 //! waits for its blocking tasks at shutdown, and the system's resolver cannot be cancelled.
+//!
+//! If a lookup fails or is slow, a connection gets the last addresses only after `last_address` has
+//! approved them. A node's resolver has no such step, and cannot be copied into a forked child.
 
 use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use std::{io, thread, vec};
+use std::{io, thread};
 
-use futures_core::future::BoxFuture;
+use highwater_common::connection::ConnectionFailure;
+use highwater_common::dns::{LookupError, LookupFault};
 use highwater_common::sync::IgnorePoison as _;
-use hyper_util::client::legacy::connect::dns::Name;
 use tokio::sync::watch;
-use tower_service::Service;
+use tokio::time::timeout;
 
-/// How long a lookup's result remains valid, in addition to the time that the lookup took. It
-/// covers the backoff before the next attempt, and is short so that address changes are followed.
+/// How long the result of a lookup or a probe serves further connections. It limits the requests of
+/// a burst of attempts, and is short so that address changes are followed.
 const RESULT_LIFETIME: Duration = Duration::from_secs(1);
 
 /// A client's lookups. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Resolver(Arc<Mutex<BTreeMap<String, Host>>>);
 
+/// Addresses, and the time at which they were found or approved.
+#[derive(Debug, Clone)]
+pub(crate) struct Found {
+    pub(crate) addresses: Vec<SocketAddr>,
+    pub(crate) at: Instant,
+}
+
 #[derive(Debug, Default)]
 struct Host {
+    /// The latest lookup.
     lookup: Option<Lookup>,
+    /// The result of the latest successful lookup.
+    last: Option<Found>,
+    /// The last addresses that connections may use, by port. Each port can lead to another cluster.
+    approved: BTreeMap<u16, Found>,
     /// The number of attempts that got no response in time. Each one moves another address to the front.
     timeouts: usize,
 }
 
-/// The result of a lookup, which is `None` while the lookup is in flight.
-type Lookup = watch::Receiver<Option<LookupResult>>;
+#[derive(Debug, Clone)]
+struct Lookup {
+    started: Instant,
+    /// `None` while the lookup is in flight. It has no addresses if the lookup has failed.
+    result: watch::Receiver<Option<Found>>,
+}
 
-#[derive(Debug)]
-struct LookupResult {
-    /// Empty if the name does not resolve.
-    addresses: Vec<SocketAddr>,
-    expires: Instant,
+impl Found {
+    fn now(addresses: Vec<SocketAddr>) -> Self {
+        let at = Instant::now();
+        Self { addresses, at }
+    }
+
+    fn is_recent(&self) -> bool {
+        self.at.elapsed() < RESULT_LIFETIME
+    }
+}
+
+impl Lookup {
+    /// Waits for the end of the lookup.
+    async fn addresses(mut self) -> Result<Vec<SocketAddr>, LookupFault> {
+        let result = self.result.wait_for(Option::is_some).await.ok();
+        let addresses = result.and_then(|result| Some(result.as_ref()?.addresses.clone()));
+        let addresses = addresses.filter(|addresses| !addresses.is_empty());
+        addresses.ok_or(LookupFault::NotFound)
+    }
 }
 
 impl Resolver {
-    /// Returns whether a lookup of the host is in flight.
-    pub(crate) fn is_pending(&self, name: &str) -> bool {
-        let hosts = self.0.lock().ignore_poison();
-        let lookup = hosts.get(name).and_then(|host| host.lookup.as_ref());
-        lookup.is_some_and(|lookup| lookup.borrow().is_none())
+    fn hosts(&self) -> MutexGuard<'_, BTreeMap<String, Host>> {
+        self.0.lock().ignore_poison()
+    }
+
+    /// Returns a forked child's resolver, which has only the last addresses. Never blocks: it is
+    /// empty if another thread held the lock at the fork.
+    pub(crate) fn after_fork(&self) -> Self {
+        let child = Self::default();
+        if let Ok(hosts) = self.0.try_lock() {
+            for (name, host) in hosts.iter() {
+                let last = host.last.clone();
+                child.hosts().entry(name.clone()).or_default().last = last;
+            }
+        }
+        child
+    }
+
+    /// Returns the addresses for a new connection. If the host has last addresses, this waits for
+    /// the lookup only until `refresh_wait` after its start.
+    pub(crate) async fn resolve(
+        &self,
+        name: &str,
+        port: u16,
+        refresh_wait: Duration,
+    ) -> Result<Vec<SocketAddr>, LookupError> {
+        let lookup = self.lookup(name);
+        let found = if self.last_addresses(name).is_some() {
+            let wait = refresh_wait.saturating_sub(lookup.started.elapsed());
+            let found = timeout(wait, lookup.addresses()).await;
+            found.unwrap_or(Err(LookupFault::Slow))
+        } else {
+            lookup.addresses().await
+        };
+        let mut hosts = self.hosts();
+        let host = hosts.entry(name.to_owned()).or_default();
+        let approved = host.approved.get(&port).filter(|found| found.is_recent());
+        let mut addresses = match (found, approved) {
+            (Ok(addresses), _) => addresses,
+            (Err(_), Some(approved)) => approved.addresses.clone(),
+            (Err(fault), None) => {
+                let name = name.to_owned();
+                return Err(LookupError { name, fault });
+            }
+        };
+        let first = host.timeouts.checked_rem(addresses.len());
+        addresses.rotate_left(first.unwrap_or(0));
+        Ok(addresses)
+    }
+
+    /// Waits until the host's lookup has ended.
+    pub(crate) async fn wait_for_lookup(&self, name: &str) {
+        drop(self.lookup(name).addresses().await);
+    }
+
+    /// Looks up these hosts in the background, and forgets all others.
+    pub(crate) fn refresh(&self, names: &[&str]) {
+        self.hosts().retain(|name, _| names.contains(&&**name));
+        for name in names {
+            if name.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {
+                self.lookup(name);
+            }
+        }
+    }
+
+    pub(crate) fn last_addresses(&self, name: &str) -> Option<Found> {
+        self.hosts().get(name)?.last.clone()
+    }
+
+    /// Lets the next connections to this port use `addresses` if the lookup fails or is slow.
+    pub(crate) fn approve(&self, name: &str, port: u16, addresses: Vec<SocketAddr>) {
+        if let Some(host) = self.hosts().get_mut(name) {
+            host.approved.insert(port, Found::now(addresses));
+        }
+    }
+
+    /// Returns the cause to report for a host that has not responded, if its latest lookup has
+    /// failed or is in flight.
+    pub(crate) fn failure(&self, name: &str) -> Option<ConnectionFailure> {
+        let hosts = self.hosts();
+        let host = hosts.get(name)?;
+        let failure = match &*host.lookup.as_ref()?.result.borrow() {
+            None => ConnectionFailure::LookupTimedOut,
+            Some(found) if found.addresses.is_empty() => ConnectionFailure::UnknownHost,
+            Some(_) => return None,
+        };
+        if host.last.is_some() {
+            return Some(ConnectionFailure::NotAtLastAddress);
+        }
+        Some(failure)
     }
 
     /// Makes new connections to the host start with its next address.
     pub(crate) fn rotate(&self, name: &str) {
-        if let Some(host) = self.0.lock().ignore_poison().get_mut(name) {
+        if let Some(host) = self.hosts().get_mut(name) {
             host.timeouts = host.timeouts.wrapping_add(1);
         }
     }
 
-    /// Returns the host's current lookup and its number of timeouts. Starts a lookup if necessary.
-    fn lookup(&self, name: &str) -> io::Result<(Lookup, usize)> {
-        let mut hosts = self.0.lock().ignore_poison();
+    /// Returns the host's lookup that is in flight or has just ended, or else starts one.
+    fn lookup(&self, name: &str) -> Lookup {
+        let mut hosts = self.hosts();
         let host = hosts.entry(name.to_owned()).or_default();
-        let is_valid = |result: &LookupResult| Instant::now() < result.expires;
-        let lookup = match host.lookup.take() {
-            Some(lookup) if lookup.borrow().as_ref().is_none_or(is_valid) => lookup,
-            _ => start_lookup(name.to_owned())?,
-        };
-        Ok((host.lookup.insert(lookup).clone(), host.timeouts))
-    }
-}
-
-fn start_lookup(name: String) -> io::Result<Lookup> {
-    let (sender, lookup) = watch::channel(None);
-    let thread = thread::Builder::new().name("highwater-dns".to_owned());
-    thread.spawn(move || {
+        if let Some(lookup) = &host.lookup
+            && (lookup.result.borrow().as_ref()).is_none_or(Found::is_recent)
+        {
+            return lookup.clone();
+        }
+        let (sender, result) = watch::channel(None);
+        if self.spawn_lookup(name.to_owned(), sender.clone()).is_err() {
+            sender.send_replace(Some(Found::now(Vec::new())));
+        }
         let started = Instant::now();
-        let addresses = (name, 0).to_socket_addrs().unwrap_or_default().collect();
-        let expires = Instant::now() + started.elapsed() + RESULT_LIFETIME;
-        sender.send_replace(Some(LookupResult { addresses, expires }));
-    })?;
-    Ok(lookup)
-}
-
-impl Service<Name> for Resolver {
-    type Response = vec::IntoIter<SocketAddr>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+        host.lookup.insert(Lookup { started, result }).clone()
     }
 
-    fn call(&mut self, name: Name) -> Self::Future {
-        let lookup = self.lookup(name.as_str());
-        Box::pin(async move {
-            let (mut lookup, timeouts) = lookup?;
-            let result = lookup.wait_for(Option::is_some).await.ok();
-            let addresses = result.and_then(|result| Some(result.as_ref()?.addresses.clone()));
-            let mut addresses = addresses.unwrap_or_default();
-            let first = timeouts.checked_rem(addresses.len());
-            addresses.rotate_left(first.ok_or(io::ErrorKind::NotFound)?);
-            Ok(addresses.into_iter())
-        })
+    fn spawn_lookup(&self, name: String, result: watch::Sender<Option<Found>>) -> io::Result<()> {
+        let resolver = self.clone();
+        let thread = thread::Builder::new().name("highwater-dns".to_owned());
+        let spawned = thread.spawn(move || {
+            let addresses = (&*name, 0).to_socket_addrs().unwrap_or_default();
+            resolver.finish_lookup(&name, &result, Found::now(addresses.collect()));
+        });
+        spawned.map(drop)
+    }
+
+    fn finish_lookup(&self, name: &str, result: &watch::Sender<Option<Found>>, found: Found) {
+        if !found.addresses.is_empty()
+            && let Some(host) = self.hosts().get_mut(name)
+        {
+            host.last = Some(found.clone());
+            host.approved.clear();
+        }
+        result.send_replace(Some(found));
     }
 }
 
 #[cfg(test)]
 impl Resolver {
-    /// Registers a lookup in flight. Returns the function that completes it with addresses and
-    /// their lifetime.
-    pub(crate) fn start_for_test(&self, name: &str) -> impl Fn(&[SocketAddr], Duration) + use<> {
-        let (sender, lookup) = watch::channel(None);
-        let mut hosts = self.0.lock().ignore_poison();
-        hosts.entry(name.to_owned()).or_default().lookup = Some(lookup);
-        move |addresses, lifetime| {
+    /// Registers a lookup in flight. Returns the function that completes it with addresses, which
+    /// were found at the given time.
+    pub(crate) fn start_for_test(&self, name: &str) -> impl Fn(&[SocketAddr], Instant) + use<> {
+        let (sender, result) = watch::channel(None);
+        let started = Instant::now();
+        let name = name.to_owned();
+        self.hosts().entry(name.clone()).or_default().lookup = Some(Lookup { started, result });
+        let resolver = self.clone();
+        move |addresses, at| {
             let addresses = addresses.to_vec();
-            let expires = Instant::now() + lifetime;
-            sender.send_replace(Some(LookupResult { addresses, expires }));
+            resolver.finish_lookup(&name, &sender, Found { addresses, at });
         }
     }
 }

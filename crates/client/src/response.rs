@@ -47,6 +47,29 @@ pub(crate) enum AttemptOutcome {
 }
 
 impl AttemptOutcome {
+    /// Returns the outcome of an attempt that had no connection, and so sent nothing.
+    pub(crate) fn not_connected(cause: String) -> Self {
+        Self::NotApplied {
+            reason: SetbackReason::NotConnected { cause },
+            retry_after: None,
+        }
+    }
+
+    /// Returns whether the attempt had no connection because a DNS lookup failed or was slow.
+    pub(crate) fn is_failed_lookup(&self) -> bool {
+        let Self::NotApplied {
+            reason: SetbackReason::NotConnected { cause },
+            ..
+        } = self
+        else {
+            return false;
+        };
+        matches!(
+            ConnectionFailure::from_message(cause),
+            Some(ConnectionFailure::UnknownHost | ConnectionFailure::LookupTimedOut)
+        )
+    }
+
     /// Returns whether the node responded with a problem document.
     pub(crate) fn has_error_response(&self) -> bool {
         match self {
@@ -273,10 +296,7 @@ fn classify_problem(
 
 fn classify_send_error(error: SendError) -> AttemptOutcome {
     match error {
-        SendError::NotConnected { cause } => AttemptOutcome::NotApplied {
-            reason: SetbackReason::NotConnected { cause },
-            retry_after: None,
-        },
+        SendError::NotConnected { cause } => AttemptOutcome::not_connected(cause),
         SendError::Lost { cause } => AttemptOutcome::Unknown {
             reason: SetbackReason::Lost { cause },
             retry_after: None,

@@ -1,12 +1,12 @@
 //! A client's mutable state, and the parts of it that a forked child keeps.
 
 use std::convert::Infallible;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
+use highwater_common::trust::CaFileVerifier;
 
 use crate::cluster_check::{CheckLock, ClusterCheck};
 use crate::connections::{Connections, Security};
@@ -24,7 +24,7 @@ use crate::{BuildError, Client, OpenError, Setback};
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) security: Security,
-    pub(crate) ca_certificate: Option<PathBuf>,
+    pub(crate) ca_file: Option<Arc<CaFileVerifier>>,
     pub(crate) nodes: Nodes,
     pub(crate) credentials: Credentials,
     pub(crate) fence: Fence,
@@ -110,14 +110,15 @@ impl State {
     /// Creates a child's state without blocking on any lock of the parent.
     fn after_fork(&self) -> Self {
         let parent = &self.shared;
+        let ca_file = parent.ca_file.as_ref().map(|it| Arc::new(it.after_fork()));
         let shared = Shared {
-            security: parent.security.after_fork(parent.ca_certificate.as_deref()),
-            ca_certificate: parent.ca_certificate.clone(),
+            security: parent.security.after_fork(ca_file.clone()),
+            ca_file,
             nodes: parent.nodes.after_fork(),
             credentials: parent.credentials.after_fork(),
             fence: parent.fence.after_fork(),
             check: parent.check.after_fork(),
-            resolver: Resolver::default(),
+            resolver: parent.resolver.after_fork(),
             retries: RetryLimiter::default(),
             on_retry: parent.on_retry,
             handles: Registry::default(),

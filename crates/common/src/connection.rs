@@ -8,6 +8,8 @@ use std::{io, iter};
 
 use rustls::{AlertDescription, CertificateError, Error as TlsError};
 
+use crate::dns::{LookupError, LookupFault};
+
 /// Defines `ConnectionFailure` from a list of variants and their messages.
 macro_rules! failures {
     ($($variant:ident = $message:literal,)+) => {
@@ -38,8 +40,9 @@ macro_rules! failures {
 
 failures! {
     Refused = "connection refused",
-    UnknownHost = "the host name does not resolve",
+    UnknownHost = "the host name does not resolve in DNS",
     LookupTimedOut = "the DNS lookup timed out",
+    NotAtLastAddress = "its DNS lookup fails or is slow, and it was not found at its last known address",
     TimedOut = "the connection timed out",
     NoRoute = "no route to the host",
     NoResponse = "it sent no HTTP response",
@@ -59,6 +62,13 @@ failures! {
 impl ConnectionFailure {
     /// Returns the known failure in an error chain, if there is one.
     pub fn of(error: &(dyn Error + 'static)) -> Option<Self> {
+        // hyper reports every error of a resolver with the same text.
+        if let Some(lookup) = causes(error).find_map(<dyn Error>::downcast_ref::<LookupError>) {
+            return Some(match lookup.fault {
+                LookupFault::Slow => Self::LookupTimedOut,
+                _ => Self::UnknownHost,
+            });
+        }
         causes(error).find_map(|cause| {
             if let Some(error) = cause.downcast_ref::<TlsError>() {
                 return Self::of_tls(error);

@@ -64,8 +64,11 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
             "no node is running at this address: start it with its usual command, or set --url; \
              `highwater serve` without its data directory starts a new cluster"
         }
-        F::UnknownHost => "check the host name in --url or HIGHWATER_URL",
+        F::UnknownHost => {
+            "check the host name in --url or HIGHWATER_URL, and this machine's DNS servers"
+        }
         F::LookupTimedOut => "check this machine's DNS servers, or raise --timeout",
+        F::NotAtLastAddress => "check this machine's DNS servers, and that the node is running",
         F::TimedOut | F::NoRoute => {
             "check the address in --url, that the host is up, and that no firewall blocks the port"
         }

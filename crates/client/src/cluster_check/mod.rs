@@ -24,7 +24,8 @@ use crate::attempt::{ATTEMPT_TIME_MIN, Attempt};
 use crate::fence::{Fence, ReportedBy};
 use crate::request::Effect;
 use crate::{Client, ClientError, NodeUrl, SetbackReason};
-use probe::{Identity, Report};
+use probe::Report;
+pub(crate) use probe::{Identity, identity_request};
 
 /// Lets concurrent calls share one check. Holds the last failure and its time.
 pub(crate) type CheckLock = tokio::sync::Mutex<Option<(Instant, ClientError)>>;

@@ -26,8 +26,8 @@ const WAIT_WITH_MAJORITY_MAX: Duration = Duration::from_millis(250);
 
 /// The part of `GET /v1/cluster` that identifies a cluster.
 #[derive(Debug, Deserialize)]
-pub(super) struct Identity {
-    pub(super) cluster: String,
+pub(crate) struct Identity {
+    pub(crate) cluster: String,
     pub(super) epoch: u64,
     restore_wait: Option<String>,
 }
@@ -37,6 +37,13 @@ impl Identity {
     pub(super) fn is_waiting_restore(&self) -> bool {
         self.restore_wait.is_some()
     }
+}
+
+/// Returns the request for a node's [`Identity`]. Any token may read this route. The node reports
+/// its own cluster id even if its peers do not respond in time.
+pub(crate) fn identity_request() -> Request {
+    Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
+        .with_node_timeout(NODE_TIMEOUT_MIN)
 }
 
 /// The latest result from one node.
@@ -191,10 +198,7 @@ impl Client {
         kind: AttemptKind,
         deadline: Instant,
     ) -> Report {
-        // Any token may read this route. The node reports its own cluster id even if its peers do
-        // not respond in time.
-        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
-            .with_node_timeout(NODE_TIMEOUT_MIN);
+        let request = identity_request();
         let credentials = &self.shared().credentials;
         let attempt = Attempt {
             request: &request,
@@ -203,7 +207,7 @@ impl Client {
             kind,
             deadline,
         };
-        let authorization = &attempt.authorization;
+        let sent_token = attempt.authorization.as_ref();
         let facts = &mut ProblemFacts::default();
         match self.send_attempt(&attempt, facts).await {
             AttemptOutcome::Success(response) => {
@@ -213,7 +217,7 @@ impl Client {
             AttemptOutcome::Rejected(problem) if problem.status != UNAUTHENTICATED => {
                 Report::Anonymous
             }
-            AttemptOutcome::Rejected(problem) if credentials.reload(authorization.as_ref()) => {
+            AttemptOutcome::Rejected(problem) if credentials.reload(sent_token, deadline).await => {
                 Report::Busy(SetbackReason::Problem(problem))
             }
             AttemptOutcome::Rejected(problem) => Report::Unauthenticated(problem),
@@ -224,10 +228,7 @@ impl Client {
     }
 
     pub(super) fn unavailable(&self, attempts: u32, last: Option<Setback>) -> ClientError {
-        let last = last.unwrap_or_else(|| Setback {
-            node: self.first_node(),
-            reason: SetbackReason::Elapsed,
-        });
+        let last = last.unwrap_or_else(|| self.setback_without_response(self.first_node()));
         ClientError::Unavailable {
             deadline: self.deadline,
             attempts: attempts.max(1),

@@ -31,7 +31,7 @@ use super::supply::{Supply, Waiter};
 use super::{NextError, telemetry};
 use crate::failed_attempts::is_error_response;
 use crate::retries::with_jitter;
-use crate::{ClientError, Consistency, FenceReason, Grant, Setback, SetbackReason};
+use crate::{ClientError, Consistency, FenceReason, Grant};
 
 /// The backoff after the first failure. It is short because the failed call has already retried
 /// every node for its whole deadline.
@@ -504,10 +504,7 @@ fn elapsed(supply: &Supply, failure: Option<&ClientError>) -> ClientError {
         .unwrap_or_else(|| ClientError::Unavailable {
             deadline: client.deadline(),
             attempts: 1,
-            last: Box::new(Setback {
-                node: client.first_node(),
-                reason: SetbackReason::Elapsed,
-            }),
+            last: Box::new(client.setback_without_response(client.first_node())),
         })
 }
 

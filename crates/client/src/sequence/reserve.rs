@@ -22,6 +22,9 @@ const FREE_DIVISOR: u64 = 1_000_000;
 const USED_FACTOR: u64 = 4;
 /// The limits of a sequence rarely change, so a reading is reused for this long.
 const READING_TIME: Duration = Duration::from_hours(1);
+/// A reading that limits the target is reused only for this long, because an operator may widen the
+/// sequence.
+const LIMITING_READING_TIME: Duration = Duration::from_secs(30);
 /// Maximum top-ups per measurement. The reserve then stays short until the next one.
 /// Test: `small_leases_build_the_reserve_over_several_measurements`.
 const TOP_UPS_MAX: u32 = 100;
@@ -165,9 +168,18 @@ impl Reserve {
         self.start = Some((now, used));
         self.measured = self.start;
         self.shortfall = self.set_target().filter(|_| self.read_at.is_some());
-        self.is_read_due =
-            (self.read_at).is_none_or(|it| now.saturating_duration_since(it) >= READING_TIME);
+        self.is_read_due = (self.read_at)
+            .is_none_or(|it| now.saturating_duration_since(it) >= self.reading_time());
         1
+    }
+
+    /// Returns how long the last reading is reused for the target that it has just set.
+    fn reading_time(&self) -> Duration {
+        match self.reading {
+            Reading::Counter { .. } if self.target < self.wanted => LIMITING_READING_TIME,
+            // Widening gives a time-based sequence no reserve.
+            _ => READING_TIME,
+        }
     }
 
     /// Returns the refill that a buffer needs if more than its `lead` is `left`.

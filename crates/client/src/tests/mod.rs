@@ -1,6 +1,7 @@
 //! Tests of retries, failover and error classification against stub nodes with scripted responses.
 
 mod hedging;
+mod host;
 mod majority_view;
 mod node_list;
 mod single_url;

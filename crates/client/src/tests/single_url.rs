@@ -1,5 +1,7 @@
 //! Tests of one URL that leads to several nodes, through a proxy or a host name.
 
+use std::time::Instant;
+
 use tokio::sync::Notify;
 
 use super::*;
@@ -39,7 +41,7 @@ async fn lookup_that_outlives_its_attempt_serves_the_next() {
 
     let lookup = async {
         RETRIED.notified().await;
-        complete(&[stub.address], DEADLINE_MAX);
+        complete(&[stub.address], Instant::now() + DEADLINE_MAX);
         std::future::pending::<()>().await;
     };
 
@@ -55,7 +57,10 @@ async fn attempt_after_a_timeout_starts_with_the_next_address() {
     let healthy = Stub::start([granted()]).await;
     let client = client(["localhost".to_owned()]);
     let complete = client.shared().resolver.start_for_test("localhost");
-    complete(&[frozen.address, healthy.address], DEADLINE_MAX);
+    complete(
+        &[frozen.address, healthy.address],
+        Instant::now() + DEADLINE_MAX,
+    );
 
     lease(&client).await.unwrap();
 }
@@ -65,7 +70,7 @@ async fn expired_lookup_is_repeated() {
     let stub = Stub::start([granted()]).await;
     let client = client([format!("localhost:{}", stub.address.port())]);
     let complete = client.shared().resolver.start_for_test("localhost");
-    complete(&[], Duration::ZERO);
+    complete(&[], Instant::now() - Duration::from_secs(1));
 
     lease(&client).await.unwrap();
 }

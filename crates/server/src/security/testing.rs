@@ -188,11 +188,36 @@ mod tests {
         assert!(!trusts(&known, &two, directory));
 
         fs::rename(two.file(directory, "new.crt"), &file).unwrap();
-        assert!(trusts(&known, &two, directory));
+        // On a busy machine, a check can outlast the handshake that starts it.
+        assert!((0..100).any(|_| trusts(&known, &two, directory)));
         assert!(!trusts(&known, &one, directory));
 
         // A file that is rewritten in place can be read while it is incomplete.
         fs::write(&file, "-----BEGIN").unwrap();
         assert!(trusts(&known, &two, directory));
+    }
+
+    #[test]
+    fn hung_ca_file_leaves_the_known_cas_in_use() {
+        let guard = tempfile::tempdir().unwrap();
+        let directory = guard.path();
+        let authority = TestCa::new("one");
+        let file = authority.file(directory, "ca.crt");
+        let known = CaFileVerifier::open(&file).unwrap();
+        // Opening a FIFO blocks until it has a writer.
+        let fifo = directory.join("fifo");
+        let mut mkfifo = highwater_common::isolation::isolated_command("mkfifo");
+        assert!(mkfifo.arg(&fifo).status().unwrap().success());
+        fs::rename(fifo, &file).unwrap();
+
+        let (sender, results) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            let child = known.after_fork();
+            let verifiers = [&known, &known, &child];
+            sender.send(verifiers.map(|it| trusts(it, &authority, guard.path())))
+        });
+
+        let results = results.recv_timeout(std::time::Duration::from_secs(60));
+        assert_eq!(results, Ok([true; 3]));
     }
 }

@@ -2,24 +2,23 @@
 //!
 //! Clients and nodes share this module, so both read the same files by the same rules.
 
+mod ca_file;
+
 use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read as _};
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, RwLock};
-use std::time::SystemTime;
+use std::path::PathBuf;
+use std::sync::{Arc, LazyLock};
 
 use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{
-    CertificateError, DigitallySignedStruct, Error as TlsError, RootCertStore, SignatureScheme,
-};
+use rustls::{CertificateError, Error as TlsError, RootCertStore};
 
+pub use self::ca_file::CaFileVerifier;
 use crate::connection::{ConnectionFailure, causes};
-use crate::sync::IgnorePoison as _;
 
 /// The maximum size of a certificate file. A full system CA bundle has a few hundred KiB.
 /// Test: `oversized_input_files_are_rejected_under_a_memory_cap`.
@@ -136,118 +135,6 @@ pub fn system_root_store() -> Arc<RootCertStore> {
     // with a certificate error.
     store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     Arc::new(store)
-}
-
-/// A verifier that trusts the CAs in a file. It reloads the file when it changes, so CAs can be
-/// rotated without a restart.
-#[derive(Debug)]
-pub struct CaFileVerifier {
-    path: PathBuf,
-    current: RwLock<LoadedCaFile>,
-}
-
-#[derive(Debug, Clone)]
-struct LoadedCaFile {
-    file_version: Option<FileVersion>,
-    verifier: Arc<WebPkiServerVerifier>,
-}
-
-impl CaFileVerifier {
-    /// Loads the file.
-    ///
-    /// # Errors
-    /// [`TrustError`] if the file cannot be read or contains no valid CA certificate.
-    pub fn open(path: &Path) -> Result<Self, TrustError> {
-        Ok(Self {
-            path: path.to_owned(),
-            current: RwLock::new(LoadedCaFile::load(path)?),
-        })
-    }
-
-    fn verifier(&self) -> Arc<WebPkiServerVerifier> {
-        // Clone in one statement, so that the read lock is released before the write lock is taken.
-        let known = (self.current.read()).ignore_poison().clone();
-        if known.file_version == file_version(&self.path) {
-            return known.verifier;
-        }
-        // If the file is missing or partly written, keep the old CAs and try again on the next
-        // connection.
-        let Ok(new) = LoadedCaFile::load(&self.path) else {
-            return known.verifier;
-        };
-        let verifier = Arc::clone(&new.verifier);
-        *self.current.write().ignore_poison() = new;
-        verifier
-    }
-}
-
-impl LoadedCaFile {
-    fn load(path: &Path) -> Result<Self, TrustError> {
-        // Take the version before reading, so that a concurrent change triggers another reload.
-        let file_version = file_version(path);
-        let unreadable = |source| TrustError::Unreadable {
-            path: path.to_owned(),
-            source,
-        };
-        let pem = File::open(path)
-            .and_then(read_bounded)
-            .map_err(unreadable)?;
-        let verifier = root_store(&pem).and_then(verifier);
-        let verifier = verifier.ok_or_else(|| TrustError::NoCertificate {
-            path: path.to_owned(),
-        })?;
-        Ok(Self {
-            file_version,
-            verifier,
-        })
-    }
-}
-
-/// A file's modification time and inode. The inode detects a replacement that has the same
-/// modification time.
-type FileVersion = (SystemTime, u64);
-
-fn file_version(path: &Path) -> Option<FileVersion> {
-    let found = path.metadata().ok()?;
-    Some((found.modified().ok()?, crate::platform::file_id(&found)))
-}
-
-impl ServerCertVerifier for CaFileVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, TlsError> {
-        self.verifier()
-            .verify_server_cert(end_entity, intermediates, name, ocsp, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, TlsError> {
-        self.verifier()
-            .verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, TlsError> {
-        self.verifier()
-            .verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier().supported_verify_schemes()
-    }
 }
 
 /// Returns a readable description of the TLS error in an error chain, if there is one.
