@@ -176,11 +176,12 @@ class LastAddresses(NameCase):
         self.assertEqual((failure.unknown, len(self.server.leases)), (False, 1))
         self.assertEqual((client._fence.cluster(), client._transport._idle), ("c", []))
 
-    def test_only_a_status_below_500_that_no_node_sent_passes_without_a_cluster(self):
+    def test_only_a_rejection_that_no_node_sent_passes_without_a_cluster(self):
         for reply, passes in (
             (Reply(404, {}), True),
-            (Reply(200, {"status": "up"}), True),
+            (Reply(200, {"status": "up"}), False),
             (problem(404, "unknown_path"), True),
+            (Reply(200, {}), False),
             (Reply(502, {}), False),
             (problem(401, "unauthenticated"), False),
         ):

@@ -106,8 +106,10 @@ def _objection(result: Result, cluster: str | None) -> str | None:
     """Returns why the address does not pass, or None if it does. A proxy that forwards only leases passes."""
     if isinstance(result, Response):
         reported = result.body.get("cluster")
-        return f"it belongs to the cluster {reported}" if isinstance(reported, str) and reported != cluster else None
+        if not isinstance(reported, str):
+            return "it belongs to another service"
+        return None if reported == cluster else f"it belongs to the cluster {reported}"
     # Every node has the route, so this error comes from an agent, which forwards only leases too.
     if result.problem.get("code") == "unknown_path":
         return None
-    return None if 200 <= result.status < 500 else result.text
+    return None if 300 <= result.status < 500 else result.text
