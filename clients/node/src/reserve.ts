@@ -18,6 +18,8 @@ const FREE_DIVISOR = 1_000_000n;
 const USED_FACTOR = 4;
 /** The limits of a sequence rarely change, so a reading is reused for this long. */
 const READING_AGE_MAX_MS = 3_600_000;
+/** A reading that limits the target is reused only for this long, because an operator may widen the sequence. */
+const LIMITING_READING_AGE_MAX_MS = 30_000;
 /**
  * The most top-ups in one measurement. The target then falls to the ids left.
  * Test: "a small maxLease slows the reserve down, and warns once".
@@ -85,7 +87,7 @@ export class Reserve {
       this.#wanted = Math.ceil(this.idsPerSecond * ((this.#beyondLeadMs + pauseMs) / 1_000) * RATE_MARGIN);
       this.#topUps = 0;
       this.#start = this.#end = { time, used };
-      cause = this.#setTarget(time - this.#reading.time >= READING_AGE_MAX_MS);
+      cause = this.#setTarget(this.#isReadingOutdated(time));
     }
     this.#checkedAt = time;
     this.nextCheck = used + Math.max(Math.floor((used - this.#start.used) / CHECK_DIVISOR), 1);
@@ -154,10 +156,21 @@ export class Reserve {
     this.#topUps = 0;
   }
 
+  #isReadingOutdated(time: number): boolean {
+    // Widening gives a time-based sequence no reserve.
+    const isLimiting = this.#reading.cause !== "timeBased" && this.#allowedTarget() < this.#wanted;
+    return time - this.#reading.time >= (isLimiting ? LIMITING_READING_AGE_MAX_MS : READING_AGE_MAX_MS);
+  }
+
+  #allowedTarget(): number {
+    const { limit, free } = this.#reading;
+    return Math.min(this.#wanted, limit, Math.max(free, this.#end.used * USED_FACTOR));
+  }
+
   /** Returns the cause if the sequence limits the target. A target that still grows with use has no cause. */
   #setTarget(isReadDue: boolean): Cause | undefined {
-    const { limit, cause, free } = this.#reading;
-    this.target = Math.min(this.#wanted, limit, Math.max(free, this.#end.used * USED_FACTOR));
+    const { limit, cause } = this.#reading;
+    this.target = this.#allowedTarget();
     this.#threshold = isReadDue ? this.#wanted : this.target;
     this.isReadDue = isReadDue;
     this.#mayTopUp = true;
