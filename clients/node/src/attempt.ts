@@ -1,16 +1,27 @@
 // Sends one request to one node, and classifies the result.
 
+import { now } from "./clock.js";
 import type { Token } from "./credentials.js";
 import { Closed, type Problem, Refused, Unavailable } from "./errors.js";
 import { type JsonObject, parseObject } from "./json.js";
 import type { Signal } from "./options.js";
-import { type HttpResponse, LOOKUP_HINT, type NoResponse, TIMEOUT_HINT, type Transport } from "./transport.js";
+import {
+  type HttpRequest,
+  type HttpResponse,
+  LOOKUP_HINT,
+  type NoResponse,
+  type Probe,
+  TIMEOUT_HINT,
+  type Transport,
+} from "./transport.js";
 
 /** The shortest timeout that a node accepts. */
 export const NODE_TIMEOUT_MIN_MS = 10;
 /** The most time that the client allows for a response to arrive after the node's own timeout. */
 const MARGIN_MAX_MS = 250;
 const CONNECT_TIMEOUT_MAX_MS = 1_000;
+/** The refresh wait of a background request, which has no hedge delay. */
+const DEFAULT_REFRESH_WAIT_MS = 200;
 const BACKOFF_FIRST_MS = 20;
 const BACKOFF_MAX_MS = 500;
 const RETRY_AFTER_MAX_MS = 60_000;
@@ -29,6 +40,8 @@ export interface ApiRequest {
   readonly isOptional?: boolean;
   /** Whether another attempt of the same request is in flight. */
   readonly isHedged?: boolean;
+  /** The refresh wait, which is a quarter of the call's hedge delay. */
+  readonly refreshWaitMs?: number;
 }
 
 export interface Success extends HttpResponse {
@@ -75,27 +88,54 @@ export class Sender {
   readonly #transport: Transport;
   readonly #token: Token;
   readonly #connectTimeoutMs: number;
+  readonly #cluster: () => string | undefined;
   #closed = false;
 
-  constructor(transport: Transport, token: Token, deadlineMs: number) {
+  /** `cluster` returns the id of the client's pinned or current cluster, if it knows one. */
+  constructor(transport: Transport, token: Token, deadlineMs: number, cluster: () => string | undefined) {
     this.#transport = transport;
     this.#token = token;
     this.#connectTimeoutMs = Math.min(CONNECT_TIMEOUT_MAX_MS, deadlineMs / 4);
+    this.#cluster = cluster;
   }
 
   /** Sends the request. If the node rejects the token and its file has a new one, the failure may be retried. */
   async attempt(node: string, request: ApiRequest, timeoutMs: number): Promise<Success | Failure> {
+    const until = now() + timeoutMs;
     const secret = this.#token.secret;
-    const result = classify(node, await this.send(node, request, timeoutMs, secret));
-    if (result.kind === "success" || result.problem?.code !== "unauthenticated") return result;
+    const probe = this.#probe(node, until);
+    const result = classify(node, await this.#transport.send({ ...this.#encode(node, request, timeoutMs, secret), probe }));
+    if (!rejectsToken(result)) return result;
     const hint = secret
       ? "check that the token belongs to this cluster and has not expired or been revoked"
       : "this client has no token: pass token or tokenFile, or set HIGHWATER_TOKEN_FILE";
-    return { ...result, hint, kind: this.#token.reload(secret) ? "notApplied" : result.kind };
+    const hasNewToken = await this.#token.reload(secret, until - now(), request.signal);
+    return { ...result, hint, kind: hasNewToken ? "notApplied" : result.kind };
   }
 
-  /** Sends the request. The node's timeout is shorter than `timeoutMs`, so that its own error arrives in time. */
-  async send(node: string, request: ApiRequest, timeoutMs: number, secret?: string): Promise<HttpResponse | NoResponse> {
+  /** Sends a request to a URL that may not be a node's. It has no token, and no call reuses its connection. */
+  async sendToUnknown(url: string, request: ApiRequest, timeoutMs: number): Promise<HttpResponse | NoResponse> {
+    const encoded = this.#encode(url, request, timeoutMs, undefined);
+    return this.#transport.send({ ...encoded, headers: { ...encoded.headers, connection: "close" } });
+  }
+
+  /** Returns the test for a last address of `node`. Its responses reach neither the fence nor the cluster check. */
+  #probe(node: string, until: number): Probe | undefined {
+    const cluster = this.#cluster();
+    if (cluster === undefined) return undefined;
+    return async (send, signal) => {
+      const request = { method: "GET", path: "/v1/cluster", nodeTimeoutMs: NODE_TIMEOUT_MIN_MS, signal } as const;
+      const secret = this.#token.secret;
+      let response = await send(this.#encode(node, request, until - now(), secret));
+      if (rejectsToken(classify(node, response)) && (await this.#token.reload(secret, until - now(), signal))) {
+        response = await send(this.#encode(node, request, until - now(), this.#token.secret));
+      }
+      return objection(response, cluster);
+    };
+  }
+
+  /** Builds the HTTP request. The node's timeout is shorter than `timeoutMs`, so that its own error arrives in time. */
+  #encode(node: string, request: ApiRequest, timeoutMs: number, secret: string | undefined): HttpRequest {
     if (this.#closed) throw new Closed("the client is closed");
     const usableMs = timeoutMs - Math.min(MARGIN_MAX_MS, timeoutMs / 5);
     const nodeTimeoutMs = Math.max(Math.min(usableMs, request.nodeTimeoutMs ?? Infinity), NODE_TIMEOUT_MIN_MS);
@@ -105,15 +145,22 @@ export class Sender {
     if (request.key !== undefined) headers["idempotency-key"] = request.key;
     if (request.isOptional) headers["highwater-optional"] = "true";
     if (request.body !== undefined) headers["content-type"] = "application/json";
-    return this.#transport.send({
+    return {
       method: request.method,
+      node,
       url: `${node}${request.path}?timeout=${Math.floor(nodeTimeoutMs)}ms${request.isLocal ? "&consistency=local" : ""}`,
       headers,
       body: request.body && JSON.stringify(request.body),
       timeoutMs,
       connectTimeoutMs: this.#connectTimeoutMs,
+      refreshWaitMs: request.refreshWaitMs ?? DEFAULT_REFRESH_WAIT_MS,
       signal: request.signal,
-    });
+    };
+  }
+
+  /** Looks up the host names of these nodes in the background. */
+  track(nodes: readonly string[]): void {
+    if (!this.#closed) this.#transport.track?.(nodes);
   }
 
   reconnect(): void {
@@ -129,6 +176,24 @@ export class Sender {
 
 function isProblem(body: JsonObject | undefined): body is JsonObject & Problem {
   return typeof body?.code === "string" && typeof body.outcome === "string" && typeof body.retryable === "boolean";
+}
+
+function rejectsToken(result: Success | Failure): result is Failure & { readonly problem: Problem } {
+  return result.kind !== "success" && result.problem?.code === "unauthenticated";
+}
+
+/** Returns why a client of `cluster` must not use the address that responded to a probe, or `undefined` if it may. */
+function objection(response: HttpResponse | NoResponse, cluster: string): string | undefined {
+  if ("cause" in response) return response.cause;
+  const { status, headers } = response;
+  const body = parseObject(response.text);
+  if (isProblem(body)) return `it returned ${body.code}`;
+  if (status < 300 && typeof body?.cluster === "string") {
+    return body.cluster === cluster ? undefined : `it belongs to another cluster, ${body.cluster}`;
+  }
+  // A proxy may forward only leases, and the fence still checks each grant.
+  const isFromProxy = status >= 300 && status < 500 && headers["highwater-node"] === undefined;
+  return isFromProxy ? undefined : `it returned HTTP ${status}`;
 }
 
 function classify(node: string, response: HttpResponse | NoResponse): Success | Failure {

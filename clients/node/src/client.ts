@@ -58,14 +58,14 @@ function fromEnvironment(options: InternalOptions, name: string): string | undef
   return options[TRANSPORT] ? undefined : process.env[name] || undefined;
 }
 
-function createSender(nodes: Nodes, options: InternalOptions, deadlineMs: number): Sender {
+function createSender(nodes: Nodes, fence: Fence, options: InternalOptions, deadlineMs: number): Sender {
   const fake = options[TRANSPORT];
   const defaultTokenFile = options.token === undefined ? fromEnvironment(options, "HIGHWATER_TOKEN_FILE") : undefined;
   const token = new Token(options.token, checkPath("tokenFile", options.tokenFile) ?? defaultTokenFile);
   const caPath = checkPath("caFile", options.caFile) ?? fromEnvironment(options, "HIGHWATER_CA_CERT");
   const usesTls = nodes.configured.some((node) => node.startsWith("https:"));
   const transport = fake ?? new HttpTransport(usesTls && caPath !== undefined ? new CaFile(caPath) : undefined);
-  return new Sender(transport, token, deadlineMs);
+  return new Sender(transport, token, deadlineMs, () => fence.pinned ?? fence.cluster);
 }
 
 /** A client of one cluster. One is enough for a process. It connects on its first call. */
@@ -95,7 +95,7 @@ export class Client {
     const { reserveMs = parseReserve(fromEnvironment(options, "HIGHWATER_RESERVE") ?? "0") } = options;
     this.#bounds = toBounds(options, { ...DEFAULT_BOUNDS, reserveMs });
     this.#fence = new Fence(clusterId === undefined ? undefined : checkClusterId(clusterId));
-    this.#sender = createSender(nodes, options, deadlineMs);
+    this.#sender = createSender(nodes, this.#fence, options, deadlineMs);
     const topology = new Topology(nodes, this.#sender, this.#fence, deadlineMs, () => {
       for (const name of this.#handles.keys()) this.#dropBuffer(name);
     });

@@ -1,18 +1,32 @@
 // The token and the CA certificates. Both files may be replaced while the client runs.
+//
+// Only the constructors read synchronously. A later read may hang on a network volume, so it runs in the background,
+// and each file has at most one in flight.
 
 import { X509Certificate } from "node:crypto";
-import { closeSync, fstatSync, openSync, readFileSync, type Stats, statSync } from "node:fs";
+import { closeSync, fstatSync, openSync, readFileSync, type Stats } from "node:fs";
+import { open, stat } from "node:fs/promises";
+
+import { now } from "./clock.js";
+import type { Signal } from "./options.js";
+import { Task } from "./task.js";
 
 const FILE_BYTES_MAX = 1024 * 1024;
+
+interface Content {
+  readonly text: string;
+  readonly status: Stats;
+}
 
 export class Token {
   readonly #file: string | undefined;
   #secret: string | undefined;
+  #read: Task<void> | undefined;
 
   constructor(secret: string | undefined, file: string | undefined) {
     if (secret !== undefined && file !== undefined) throw new TypeError("pass either token or tokenFile, not both");
     this.#file = file;
-    if (file !== undefined) this.#secret = readSecret(file);
+    if (file !== undefined) this.#secret = toSecret(file, readFirst(file, "token file"));
     if (secret !== undefined) this.#secret = checkSecret(secret, "the token option");
   }
 
@@ -20,14 +34,24 @@ export class Token {
     return this.#secret;
   }
 
-  /** Rereads the file. Returns whether the secret now differs from the one that a node rejected. */
-  reload(rejected: string | undefined): boolean {
+  /** Rereads the file, for at most `timeoutMs`. Returns whether the secret now differs from the one that a node rejected. */
+  async reload(rejected: string | undefined, timeoutMs: number, signal: Signal | undefined): Promise<boolean> {
+    if (this.#file === undefined) return false;
+    const until = now() + timeoutMs;
+    // A read in flight may predate the rotation, so another one follows it.
+    if (this.#secret === rejected) await this.#read?.wait(timeoutMs, signal);
+    if (this.#secret !== rejected) return true;
+    if (!this.#read || this.#read.isDone) this.#read = new Task(this.#reread(this.#file));
+    await this.#read.wait(until - now(), signal);
+    return this.#secret !== rejected;
+  }
+
+  async #reread(path: string): Promise<void> {
     try {
-      if (this.#file !== undefined) this.#secret = readSecret(this.#file);
+      this.#secret = toSecret(path, await readAgain(path));
     } catch {
       // The file may be in the middle of a rotation. The next rejection reads it again.
     }
-    return this.#secret !== rejected;
   }
 }
 
@@ -35,27 +59,33 @@ export class CaFile {
   readonly #path: string;
   #version = "";
   #pem = "";
+  #check: Task<void> | undefined;
 
   constructor(path: string) {
     this.#path = path;
-    this.#reload();
+    this.#accept(readFirst(path, "CA file"));
   }
 
-  /** Returns the last valid contents of the file. */
-  certificates(): string {
-    try {
-      this.#reload();
-    } catch {
-      // The file may be in the middle of a renewal. The next request reads it again.
-    }
+  /** The last valid contents of the file. */
+  get certificates(): string {
     return this.#pem;
   }
 
-  #reload(): void {
-    const status = statSync(this.#path, { throwIfNoEntry: false });
-    const version = `${status?.ino} ${status?.mtimeMs} ${status?.size}`;
-    if (version === this.#version) return;
-    const { text } = readSmallFile(this.#path, "CA file");
+  /** Returns the check for a change that is in flight, and starts one if there is none. */
+  check(): Task<void> {
+    if (!this.#check || this.#check.isDone) this.#check = new Task(this.#rereadIfChanged());
+    return this.#check;
+  }
+
+  async #rereadIfChanged(): Promise<void> {
+    try {
+      if (versionOf(await stat(this.#path)) !== this.#version) this.#accept(await readAgain(this.#path));
+    } catch {
+      // The file may be in the middle of a renewal. The next request reads it again.
+    }
+  }
+
+  #accept({ text, status }: Content): void {
     try {
       // Node's TLS options silently ignore text that is not a certificate.
       void new X509Certificate(text);
@@ -63,16 +93,24 @@ export class CaFile {
       throw new Error(`${this.#path} contains no PEM certificate: pass the cluster's ca.crt`, { cause });
     }
     this.#pem = text;
-    this.#version = version;
+    this.#version = versionOf(status);
   }
 }
 
-function readSmallFile(path: string, kind: string): { text: string; status: Stats } {
+function versionOf({ ino, mtimeMs, size }: Stats): string {
+  return `${ino} ${mtimeMs} ${size}`;
+}
+
+function checkSize(status: Stats): Stats {
+  if (status.size > FILE_BYTES_MAX) throw new Error("it exceeds 1 MiB");
+  return status;
+}
+
+function readFirst(path: string, kind: string): Content {
   let descriptor: number | undefined;
   try {
     descriptor = openSync(path, "r");
-    const status = fstatSync(descriptor);
-    if (status.size > FILE_BYTES_MAX) throw new Error("it exceeds 1 MiB");
+    const status = checkSize(fstatSync(descriptor));
     return { text: readFileSync(descriptor, "utf8"), status };
   } catch (cause) {
     throw new Error(`cannot read the ${kind} ${path}: ${(cause as Error).message}`, { cause });
@@ -81,8 +119,17 @@ function readSmallFile(path: string, kind: string): { text: string; status: Stat
   }
 }
 
-function readSecret(path: string): string {
-  const { text, status } = readSmallFile(path, "token file");
+async function readAgain(path: string): Promise<Content> {
+  const file = await open(path, "r");
+  try {
+    const status = checkSize(await file.stat());
+    return { text: await file.readFile("utf8"), status };
+  } finally {
+    await file.close();
+  }
+}
+
+function toSecret(path: string, { text, status }: Content): string {
   // A file that root owns may be readable by its group, which is how Kubernetes and systemd provide secrets.
   const forbidden = status.uid === 0 ? 0o037 : 0o077;
   if (process.platform !== "win32" && (status.mode & forbidden) !== 0) {

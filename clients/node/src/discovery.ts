@@ -19,11 +19,17 @@ function memberUrl(nodes: Nodes, member: JsonObject): string | undefined {
   return !isLoopback(url) || nodes.configured.some(isLoopback) ? url : undefined;
 }
 
+/** Updates the node list from a response to `GET /v1/cluster`, and looks up every node's name for a later failover. */
+export async function learnMembers(nodes: Nodes, sender: Sender, cluster: JsonObject, deadlineMs: number): Promise<void> {
+  await addMembers(nodes, sender, cluster, deadlineMs);
+  sender.track(nodes.known);
+}
+
 /**
- * Learns the members in a response to `GET /v1/cluster`, unless the client is behind a reverse proxy. That is the case
+ * Adds the members in a response to `GET /v1/cluster`, unless the client is behind a reverse proxy. That is the case
  * if a configured URL has a path prefix, or if the responding node is unreachable at its advertised address.
  */
-export async function learnMembers(nodes: Nodes, sender: Sender, cluster: JsonObject, deadlineMs: number): Promise<void> {
+async function addMembers(nodes: Nodes, sender: Sender, cluster: JsonObject, deadlineMs: number): Promise<void> {
   if (!Array.isArray(cluster.members) || nodes.configured.some((node) => new URL(node).pathname !== "/")) return;
   const members = cluster.members.filter(isObject);
   const responder = members.find((member) => member.id === cluster.node);
@@ -31,7 +37,7 @@ export async function learnMembers(nodes: Nodes, sender: Sender, cluster: JsonOb
   if (advertised !== undefined && !nodes.known.includes(advertised)) {
     const timeoutMs = Math.max(deadlineMs, PROBE_TIMEOUT_MIN_MS);
     // The probe carries no token, because the address may belong to another server.
-    const response = await sender.send(advertised, { method: "GET", path: "/livez" }, timeoutMs);
+    const response = await sender.sendToUnknown(advertised, { method: "GET", path: "/livez" }, timeoutMs);
     if ("cause" in response || response.headers["highwater-node"] !== String(cluster.node)) return;
   }
   nodes.learn(members.flatMap((member) => memberUrl(nodes, member) ?? []));

@@ -85,7 +85,8 @@ export class Attempts {
 
   start(node: string): void {
     const started = now();
-    const request = { ...this.#request, signal: this.#cancellation.signal, isHedged: !this.isIdle };
+    const { signal } = this.#cancellation;
+    const request = { ...this.#request, signal, isHedged: !this.isIdle, refreshWaitMs: this.#delayMs / 4 };
     this.#inFlight.push({ node, started, result: this.#sender.attempt(node, request, this.#until - started) });
   }
 

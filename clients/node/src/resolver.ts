@@ -1,36 +1,111 @@
-// Shares DNS lookups between attempts, so that a lookup may take longer than one attempt.
+// Looks up host names, and keeps the last addresses of each.
 //
-// Each host has at most one lookup in flight, because a lookup cannot be canceled and occupies a thread. A result is
-// kept only until an attempt uses it, so the next connection follows a change in DNS.
+// A lookup cannot be canceled, keeps the process alive, and occupies one of the 2 threads that libuv allows for all
+// lookups of the process by default. Each name therefore has at most one lookup in flight, and the lookups that no
+// connection needs yet start late and run one at a time.
 
-import { lookup, type LookupOptions } from "node:dns";
-import type { LookupFunction } from "node:net";
+import { ADDRCONFIG, lookup, type LookupAddress } from "node:dns";
+import { isIP } from "node:net";
 
-import { uptime } from "./clock.js";
+import { setTimer, uptime } from "./clock.js";
+import { Slots } from "./slots.js";
+import { Task } from "./task.js";
 
-/** How long a result waits for an attempt. A later attempt starts a new lookup. */
-const RESULT_AGE_MAX_MS = 10_000;
+/** The options that `net.connect` uses. */
+const LOOKUP_OPTIONS = { all: true, hints: process.platform === "win32" ? 0 : ADDRCONFIG } as const;
+/** The wait before the lookups of the members. A script that ends sooner never waits for one of them. */
+const MEMBERS_DELAY_MS = 1_000;
+/** The pause before each member's lookup, which lets an idle process exit. */
+const MEMBER_PAUSE_MS = 10;
+/** A member's lookup is skipped if its name had one this recently, as it does after the check of the node list. */
+const RECENT_LOOKUP_MS = 10_000;
 
-type Result = Parameters<Parameters<LookupFunction>[2]>;
+/** All clients share the slot, because they share the threads. */
+const memberLookups = new Slots(1);
 
-interface Lookup {
-  readonly result: Promise<Result>;
-  expires: number;
+/** The result of a successful lookup. Its times are uptimes. */
+export interface Answer {
+  readonly addresses: readonly LookupAddress[];
+  readonly started: number;
+  readonly received: number;
+}
+
+export type Lookup = Task<Answer | { readonly error: Error }>;
+
+interface Name {
+  latest?: Lookup;
+  last?: Answer;
+}
+
+/** Returns the host of a URL as `net.connect` receives it, which is without the brackets of an IPv6 address. */
+export function hostOf(url: string): string {
+  return new URL(url).hostname.replace(/^\[|\]$/g, "");
+}
+
+function pause(delayMs: number): Promise<void> {
+  return new Promise((resolve) => setTimer(delayMs, resolve));
+}
+
+function query(host: string): Promise<LookupAddress[]> {
+  return new Promise((resolve, reject) => {
+    lookup(host, { ...LOOKUP_OPTIONS }, (error, addresses) => (error ? reject(error) : resolve(addresses)));
+  });
 }
 
 export class Resolver {
-  readonly #lookups = new Map<string, Lookup>();
+  readonly #names = new Map<string, Name>();
+  /** The members' names that await their lookup. */
+  #queue: string[] = [];
+  #isDraining = false;
 
-  /** Returns the callback arguments of `dns.lookup`. They also serve the next attempt if this one has ended by then. */
-  async resolve(host: string, options: LookupOptions, hasEnded: () => boolean): Promise<Result> {
-    let shared = this.#lookups.get(host);
-    if (!shared || uptime() >= shared.expires) {
-      shared = { result: new Promise((done) => lookup(host, options, (...result) => done(result))), expires: Infinity };
-      this.#lookups.set(host, shared);
+  /** Returns the name's lookup in flight, and starts one if there is none. */
+  lookUp(host: string): Lookup {
+    const name = this.#names.get(host) ?? {};
+    this.#names.set(host, name);
+    if (name.latest && !name.latest.isDone) return name.latest;
+    const started = uptime();
+    const succeed = (addresses: LookupAddress[]): Answer => (name.last = { addresses, started, received: uptime() });
+    name.latest = new Task(query(host).then(succeed, (error: Error) => ({ error })));
+    return name.latest;
+  }
+
+  /** Returns the result of the name's latest successful lookup. */
+  last(host: string): Answer | undefined {
+    return this.#names.get(host)?.last;
+  }
+
+  /** Looks up the names of these nodes in the background, and forgets all other names. */
+  track(nodes: readonly string[]): void {
+    const hosts = new Set(nodes.map(hostOf).filter((host) => isIP(host) === 0));
+    for (const [host, { latest }] of this.#names) {
+      // A forgotten lookup would let its name have a second one in flight.
+      if (!hosts.has(host) && latest?.isDone) this.#names.delete(host);
     }
-    const result = await shared.result;
-    shared.expires = Math.min(shared.expires, uptime() + RESULT_AGE_MAX_MS);
-    if (!hasEnded()) this.#lookups.delete(host);
-    return result;
+    // Queued names keep their place, so that a name whose lookups hang cannot keep the others from their turn.
+    this.#queue = [...new Set([...this.#queue.filter((host) => hosts.has(host)), ...hosts])];
+    if (this.#queue.length > 0 && !this.#isDraining) void this.#drain();
+  }
+
+  /** Starts no further lookups of members. */
+  close(): void {
+    this.#queue = [];
+  }
+
+  async #drain(): Promise<void> {
+    this.#isDraining = true;
+    await pause(MEMBERS_DELAY_MS);
+    while (this.#queue.length > 0) {
+      const release = await memberLookups.acquire();
+      await pause(MEMBER_PAUSE_MS);
+      const host = this.#queue.shift();
+      if (host !== undefined && this.#isDue(host)) await this.lookUp(host).wait(Infinity);
+      release();
+    }
+    this.#isDraining = false;
+  }
+
+  #isDue(host: string): boolean {
+    const latest = this.#names.get(host)?.latest;
+    return !latest || (latest.isDone && uptime() - latest.started >= RECENT_LOOKUP_MS);
   }
 }

@@ -4,14 +4,25 @@ import type { Signal } from "./options.js";
 
 export interface HttpRequest {
   readonly method: string;
+  /** The node's URL, with which `url` starts. */
+  readonly node: string;
   readonly url: string;
   readonly headers: Readonly<Record<string, string>>;
   readonly body: string | undefined;
   readonly timeoutMs: number;
   /** The limit for connecting, which starts after the DNS lookup. */
   readonly connectTimeoutMs: number;
+  /** The longest wait of a new connection for a lookup or for the CA file, if an earlier result can replace it. */
+  readonly refreshWaitMs: number;
   readonly signal: Signal | undefined;
+  /** The test for a last address. A client that knows no cluster has none. */
+  readonly probe?: Probe | undefined;
 }
+
+export type Send = (request: HttpRequest) => Promise<HttpResponse | NoResponse>;
+
+/** Returns why the client must not use the address that `send` reaches, or `undefined` if it may. */
+export type Probe = (send: Send, signal: Signal) => Promise<string | undefined>;
 
 export interface HttpResponse {
   readonly status: number;
@@ -31,6 +42,8 @@ export interface NoResponse {
 export interface Transport {
   /** Sends one request, and resolves within its timeout. */
   send(request: HttpRequest): Promise<HttpResponse | NoResponse>;
+  /** Looks up the host names of these nodes in the background, and forgets other names. */
+  track?(nodes: readonly string[]): void;
   /** Makes later requests use new connections. Requests in flight continue. */
   reconnect?(): void;
   close(): void;
