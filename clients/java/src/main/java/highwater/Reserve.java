@@ -30,6 +30,8 @@ final class Reserve {
     private static final int USED_FACTOR = 4;
     /** The limits of a sequence rarely change, so a reading is reused for this long. */
     private static final long READING_DURATION = 3_600_000_000_000L;
+    /** A reading that limits the target is reused only for this long, because an operator may widen the sequence. */
+    private static final long LIMITING_READING_DURATION = 30_000_000_000L;
     /**
      * After this many top-ups in one measurement, the target falls to the ids left.
      * Test: {@code smallMaxLeaseLimitsTheTopUpsAndWarnsOnce}.
@@ -113,7 +115,7 @@ final class Reserve {
             // An outage can begin just before a batch, and then includes one more of them.
             double pause = Math.min(seconds(time - checkedAt), beyondLead);
             wanted = (long) Math.ceil(idsPerSecond * (beyondLead + pause) * MARGIN);
-            isReadDue = reading == null || time - readAt >= READING_DURATION;
+            isReadDue = isReadingOutdated(time, used);
             topUps = 0;
             start = end = new Mark(time, used);
             setTarget();
@@ -208,6 +210,15 @@ final class Reserve {
     /** Returns the ids beyond the lead at which a refill is due. A buffer that has the wanted ids needs no read. */
     private long threshold() {
         return isReadDue ? wanted : target;
+    }
+
+    private boolean isReadingOutdated(long time, long used) {
+        if (reading == null) {
+            return true;
+        }
+        // Widening gives a time-based sequence no reserve.
+        boolean isLimiting = !reading.isTimeBased && reading.targetMax(used) < wanted;
+        return time - readAt >= (isLimiting ? LIMITING_READING_DURATION : READING_DURATION);
     }
 
     private void setTarget() {
