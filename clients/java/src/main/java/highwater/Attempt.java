@@ -1,5 +1,13 @@
 package highwater;
 
+import static java.util.concurrent.TimeUnit.MILLISECONDS;
+
+import java.io.InterruptedIOException;
+import java.net.InetSocketAddress;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.TimeoutException;
+
 /**
  * One transmission of a request to one node. The thread that sends it blocks, so other threads reach it through the
  * actions that the transport registers here.
@@ -12,16 +20,23 @@ final class Attempt {
     final long until;
     /** Whether another attempt of the same request was in flight at the start. */
     final boolean isHedge;
+    /** The address that a probe checks, or null for any other attempt. */
+    final InetSocketAddress probed;
     private boolean isCancelled;
     private boolean isOverdue;
     private Runnable onCancel = NOTHING;
     private Runnable onOverdue = NOTHING;
 
     Attempt(Node node, long start, long until, boolean isHedge) {
+        this(node, start, until, isHedge, null);
+    }
+
+    private Attempt(Node node, long start, long until, boolean isHedge, InetSocketAddress probed) {
         this.node = node;
         this.start = start;
         this.until = until;
         this.isHedge = isHedge;
+        this.probed = probed;
     }
 
     /** Returns an attempt that starts now and is the only one of its request. */
@@ -30,12 +45,47 @@ final class Attempt {
         return new Attempt(node, now, now + timeout, false);
     }
 
-    /** Replaces the action that unblocks the sending thread. It runs immediately if the attempt is cancelled. */
-    synchronized void onCancel(Runnable action) {
+    /** Returns an attempt that starts now and goes to one address of the node, on a connection of its own. */
+    static Attempt probe(Node node, InetSocketAddress address, long until) {
+        return new Attempt(node, Background.now(), until, false, address);
+    }
+
+    /**
+     * Waits for the task, at most until {@code limit} or the deadline. The task continues in any case.
+     * Throws upon a cancellation or an interrupt, and leaves the interrupt status set.
+     */
+    void await(CompletableFuture<?> task, long limit) throws InterruptedIOException {
+        var stop = new CompletableFuture<Void>();
+        Runnable previous = onCancel(() -> stop.complete(null));
+        try {
+            CompletableFuture.anyOf(task, stop).get(Math.min(limit, until) - Background.now(), MILLISECONDS);
+        } catch (ExecutionException | TimeoutException ignored) {
+            // The caller inspects the task.
+        } catch (InterruptedException interrupt) {
+            Thread.currentThread().interrupt();
+            throw new InterruptedIOException();
+        } finally {
+            // A task that hangs would otherwise retain every wait.
+            stop.complete(null);
+            onCancel(previous);
+        }
+        // The deadline cancels attempts too, and the caller must then report what it has waited for.
+        if (isCancelled() && Background.now() < until) {
+            throw new InterruptedIOException();
+        }
+    }
+
+    /**
+     * Replaces the action that unblocks the sending thread, and returns the previous one. The action runs immediately
+     * if the attempt is cancelled.
+     */
+    synchronized Runnable onCancel(Runnable action) {
+        Runnable previous = onCancel;
         onCancel = action;
         if (isCancelled) {
             action.run();
         }
+        return previous;
     }
 
     /** Replaces the action that steers other attempts away from this one's address. */

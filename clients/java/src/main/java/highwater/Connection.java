@@ -43,7 +43,7 @@ final class Connection {
             Socket socket = channel.socket();
             socket.setTcpNoDelay(true);
             socket.connect(address, (int) Math.max(connectTimeout, 1));
-            socket = node.usesTls() ? trust.handshake(socket, node) : socket;
+            socket = node.usesTls() ? trust.handshake(socket, attempt) : socket;
             input = new BufferedInputStream(socket.getInputStream());
             output = socket.getOutputStream();
         } catch (IOException error) {

@@ -35,6 +35,11 @@ final class Fence {
         return sequences.getOrDefault(sequence, History.NONE);
     }
 
+    /** Returns the pinned or the current cluster, or null if the client knows none yet. */
+    synchronized String cluster() {
+        return pinned != null ? pinned : currentCluster;
+    }
+
     synchronized boolean usesOtherThan(String cluster) {
         return currentCluster != null && !currentCluster.equals(cluster);
     }

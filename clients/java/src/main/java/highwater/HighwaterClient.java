@@ -26,6 +26,7 @@ public final class HighwaterClient implements AutoCloseable {
     private final long reserve;
     private final Executor refillThreads;
     private final Slots slots;
+    private final Log log;
     private final Nodes nodes;
     private final Sender sender;
     private final Fence fence;
@@ -46,6 +47,7 @@ public final class HighwaterClient implements AutoCloseable {
         clock = builder.clock;
         refillThreads = builder.refillThreads;
         slots = new Slots(refillThreads, builder.slotTimer);
+        log = new Log(refillThreads);
         String url = builder.environment.getOrDefault("HIGHWATER_URL", "http://127.0.0.1:7101");
         nodes = new Nodes(builder.urls == null ? List.of(url) : builder.urls);
         boolean hasToken = builder.token != null || builder.tokenFile != null;
@@ -55,12 +57,14 @@ public final class HighwaterClient implements AutoCloseable {
         }
         Path caFile = builder.caFile == null ? builder.path("HIGHWATER_CA_CERT") : builder.caFile;
         boolean usesCaFile = builder.sslContext == null && nodes.configured.stream().anyMatch(Node::usesTls);
-        var trust = new Trust(usesCaFile ? caFile : null, builder.sslContext);
-        var network = new HttpTransport(trust, InetAddress::getAllByName, deadline);
-        sender = new Sender(builder.transport == null ? network : builder.transport, token);
+        var trust = new Trust(usesCaFile ? caFile : null, builder.sslContext, builder.timing);
         String variable = builder.environment.getOrDefault("HIGHWATER_CLUSTER_ID", "");
         fence = new Fence(builder.clusterId != null || variable.isEmpty() ? builder.clusterId
                 : Arguments.clusterId(variable, "HIGHWATER_CLUSTER_ID").toLowerCase(Locale.ROOT));
+        var prober = new Prober(this::sendProbe, builder.timing, clock);
+        var resolver = new Resolver(builder.dns, nodes, fence, prober, builder.timing, clock);
+        var network = new HttpTransport(trust, resolver, deadline);
+        sender = new Sender(builder.transport == null ? network : builder.transport, token);
         var topology = new Topology(nodes, sender, fence, builder.timing, this::dropBuffers);
         caller = new Caller(nodes, sender, topology, builder.timing);
         leases = new Leases(caller, fence, topology);
@@ -206,14 +210,18 @@ public final class HighwaterClient implements AutoCloseable {
         checkOpen();
         // A limit on the age of ids overrides an inherited reserve.
         var kept = new Reserve(age.isLimited() ? 0 : outage);
-        return handles.computeIfAbsent(Arguments.name(name), absent ->
-                new Sequence(this, new Supply(name, sizes, age, kept, leases, deadline, clock, refillThreads, slots)));
+        return handles.computeIfAbsent(Arguments.name(name), absent -> new Sequence(this,
+                new Supply(name, sizes, age, kept, leases, deadline, clock, refillThreads, slots, log)));
     }
 
     private Grant checkedLease(String name, int count, String key) {
         Arguments.inRange("count", count, 1, Integer.MAX_VALUE);
         checkOpen();
         return leases.lease(Arguments.name(name), count, key, Background.now() + deadline);
+    }
+
+    private Reply sendProbe(Attempt attempt) {
+        return sender.send(Sender.Request.CLUSTER, attempt);
     }
 
     private void dropBuffers() {
@@ -243,6 +251,8 @@ public final class HighwaterClient implements AutoCloseable {
         Executor refillThreads = Background.THREADS;
         /** Tests replace the timer, so that they can end the pause of a slot. */
         Slots.Timer slotTimer = Background::runAfter;
+        /** Tests replace the name service. */
+        Resolver.Dns dns = InetAddress::getAllByName;
         /** Tests replace the hedge delay. */
         Timing timing = Timing.of(5_000);
         private final Map<String, String> environment;

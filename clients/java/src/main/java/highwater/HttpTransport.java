@@ -25,19 +25,23 @@ final class HttpTransport implements Transport {
 
     private final Trust trust;
     private final Resolver resolver;
+    private final AddressOrder order = new AddressOrder();
     private final long connectTimeout;
     /** The idle connections, the newest first. {@link #disconnect} replaces it. Guarded by {@code this}. */
     private Deque<Connection> pool = new ArrayDeque<>();
 
-    HttpTransport(Trust trust, Resolver.Dns dns, long deadline) {
+    HttpTransport(Trust trust, Resolver resolver, long deadline) {
         this.trust = trust;
-        this.resolver = new Resolver(dns);
+        this.resolver = resolver;
         this.connectTimeout = Math.min(1_000, deadline / 4);
     }
 
     @Override
     public Response send(Attempt attempt, String method, String target, Map<String, String> headers, String body)
             throws NoResponse {
+        if (attempt.probed != null) {
+            return probe(attempt, method, target, headers);
+        }
         Deque<Connection> origin = currentPool();
         Connection connection = null;
         boolean sent = false;
@@ -50,7 +54,7 @@ final class HttpTransport implements Transport {
             connection.closeAfter(attempt.until - Background.now());
             Response response = connection.exchange(method, target, headers, body);
             attempt.detach();
-            resolver.noteResponse(connection.address);
+            order.noteResponse(connection.address);
             release(origin, connection);
             return response;
         } catch (IOException | IllegalArgumentException error) {
@@ -67,12 +71,35 @@ final class HttpTransport implements Transport {
     }
 
     @Override
+    public void prepare() {
+        resolver.lookUpNodes();
+    }
+
+    @Override
     public synchronized void disconnect() {
+        resolver.forgetProbes();
         pool.forEach(Connection::close);
         pool = new ArrayDeque<>();
     }
 
-    private Connection obtain(Deque<Connection> origin, Attempt attempt) throws IOException {
+    /** Sends a probe. Its address may belong to another cluster, so it affects neither the pool nor the order. */
+    private Response probe(Attempt attempt, String method, String target, Map<String, String> headers)
+            throws NoResponse {
+        Connection connection = null;
+        try {
+            connection = new Connection(attempt, attempt.probed, trust, connectTimeout);
+            return connection.exchange(method, target, headers, "");
+        } catch (IOException | IllegalArgumentException error) {
+            Exception cause = explain(attempt, error);
+            throw new NoResponse(connection != null, cause, hint(cause));
+        } finally {
+            if (connection != null) {
+                connection.close();
+            }
+        }
+    }
+
+    private Connection obtain(Deque<Connection> origin, Attempt attempt) throws IOException, NoResponse {
         Connection idle = reuse(origin, attempt.node);
         if (idle == null) {
             return connect(attempt);
@@ -83,29 +110,34 @@ final class HttpTransport implements Transport {
     }
 
     /** Connects to the first address that accepts. Each address leaves half of the time to those after it. */
-    private Connection connect(Attempt attempt) throws IOException {
-        var addresses = resolver.resolve(attempt).iterator();
+    private Connection connect(Attempt attempt) throws IOException, NoResponse {
+        Resolver.Answer answer = resolver.resolve(attempt);
+        var addresses = order.sort(answer.addresses()).iterator();
         IOException failure = null;
         do {
             InetSocketAddress address = addresses.next();
             long share = (attempt.until - Background.now()) / (addresses.hasNext() ? 2 : 1);
-            resolver.noteAttempt(address);
+            order.noteAttempt(address);
             attempt.onOverdue(() -> avoid(address));
             try {
                 return new Connection(attempt, address, trust, Math.min(connectTimeout, share));
             } catch (IOException error) {
                 if (!attempt.isCancelled()) {
-                    resolver.noteFailure(address);
+                    order.noteFailure(address);
                 }
                 failure = failure == null || error instanceof SSLException ? error : failure;
             }
         } while (addresses.hasNext() && !isOver(attempt));
-        throw failure;
+        if (answer.isFresh()) {
+            throw failure;
+        }
+        throw new NoResponse(false, explain(attempt, failure),
+                "check DNS, because the client could try only the node's last known addresses");
     }
 
     /** Tries the address last, and closes the idle connections to it, each of which could waste another attempt. */
     private synchronized void avoid(InetSocketAddress address) {
-        resolver.noteFailure(address);
+        order.noteFailure(address);
         pool.stream().filter(idle -> idle.address.equals(address)).forEach(Connection::close);
     }
 
@@ -162,7 +194,7 @@ final class HttpTransport implements Transport {
             return "start the node, or correct the host and port";
         }
         if (error instanceof UnknownHostException) {
-            return "check the spelling of the host name, and DNS";
+            return Resolver.HINT;
         }
         if (error instanceof SSLException && error.getCause() instanceof CertificateException) {
             return "set caFile or HIGHWATER_CA_CERT to the cluster's CA certificate (with sslContext, add it there), "

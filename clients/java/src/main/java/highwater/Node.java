@@ -11,6 +11,8 @@ record Node(boolean usesTls, String host, int port, String prefix) {
     private static final Pattern URL = Pattern.compile(
             "(?i)(?:(https?)://)?(?!\\d+(?:[:/]|$))([\\w.-]+|\\[[\\p{XDigit}:.]+])(?::(\\d{1,5}))?"
                     + "(?!/v1(?:/|$))((?:/[\\w.~%:+=-]+)*)/*");
+    private static final Pattern IP_ADDRESS =
+            Pattern.compile("\\[.*|(?:(?:25[0-5]|2[0-4]\\d|1\\d\\d|[1-9]?\\d)(?:\\.(?!$)|$)){4}");
 
     /** Parses a URL. {@code host:port} means HTTP. */
     static Optional<Node> parse(String text) {
@@ -22,6 +24,11 @@ record Node(boolean usesTls, String host, int port, String prefix) {
         int port = url.group(3) != null ? Integer.parseInt(url.group(3)) : usesTls ? 443 : 80;
         var node = new Node(usesTls, url.group(2).toLowerCase(Locale.ROOT), port, url.group(4));
         return port > 0 && port <= 65_535 ? Optional.of(node) : Optional.empty();
+    }
+
+    /** Returns whether the host is an IP address, which the JVM parses without a lookup. */
+    boolean hasIpAddress() {
+        return IP_ADDRESS.matcher(host).matches();
     }
 
     boolean isLoopback() {

@@ -1,105 +1,150 @@
 package highwater;
 
-import static java.util.concurrent.TimeUnit.MILLISECONDS;
-
+import highwater.SharedTask.Run;
+import highwater.Transport.NoResponse;
 import java.io.IOException;
-import java.io.InterruptedIOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.SocketTimeoutException;
-import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.CancellationException;
-import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ExecutionException;
-import java.util.concurrent.TimeoutException;
+import java.util.Set;
+import java.util.function.LongSupplier;
+import java.util.stream.Collectors;
 import java.util.stream.Stream;
 
 /**
- * Resolves host names, and orders their addresses so that a dead one does not receive every attempt.
+ * Finds the addresses for a new connection, and keeps each name's last addresses for a DNS outage.
  *
- * <p>A lookup runs on another thread, because it has no timeout and ignores interrupts. Each host has at most one in
- * flight, and one that outlives its attempt serves the next. Any further caching is left to the JVM.
+ * <p>A lookup runs in the background, because it has no timeout and ignores interrupts. An answer from the JVM's own
+ * cache looks like any other, so it counts as fresh.
  */
 final class Resolver {
-    /** How long the result of a lookup is kept if no attempt is waiting for it. */
-    private static final long RESULT_AGE_MAX = 5_000;
-    /** Beyond this number of addresses, the resolver forgets their order. */
-    private static final int ADDRESSES_MAX = 1_024;
-    private static final long RESPONSIVE = -1;
+    static final String HINT = "check the spelling of the host name, and DNS";
+    /**
+     * A client that knows no cluster waits for the lookup if the last addresses are older, in nanoseconds.
+     * Test: {@code clientWithoutClusterUsesOnlyRecentAddresses}.
+     */
+    private static final long UNPROBED_AGE_MAX = 60_000_000_000L;
 
     /** The name service, which tests replace. */
     interface Dns {
         InetAddress[] lookup(String host) throws Exception;
     }
 
+    /** The addresses to connect to. Unless they are fresh, the lookup has failed or not ended. */
+    record Answer(List<InetSocketAddress> addresses, boolean isFresh) {}
+
+    /** The result of a successful lookup. {@code time} is its end, on {@link #clock}. */
+    private record Found(InetAddress[] addresses, long time) {
+        List<InetSocketAddress> of(Node node) {
+            return Stream.of(addresses).map(address -> new InetSocketAddress(address, node.port())).toList();
+        }
+    }
+
+    private final class Host {
+        final SharedTask<Found> lookup;
+        /** The result of the latest successful lookup, or null. */
+        volatile Found last;
+
+        Host(String name) {
+            lookup = new SharedTask<>(() -> {
+                last = new Found(dns.lookup(name), clock.getAsLong());
+                return last;
+            });
+        }
+    }
+
     private final Dns dns;
-    private final Map<String, CompletableFuture<InetAddress[]>> lookups = new ConcurrentHashMap<>();
-    /** Responsive addresses come first, then new ones, and then the one that was tried least recently. */
-    private final Map<InetSocketAddress, Long> ranks = new HashMap<>();
-    private long lastRank;
+    private final Nodes nodes;
+    private final Fence fence;
+    private final Prober prober;
+    private final long refreshWait;
+    /** The time in nanoseconds. */
+    private final LongSupplier clock;
+    /** Guarded by {@code this}. */
+    private final Map<String, Host> hosts = new HashMap<>();
 
-    Resolver(Dns dns) {
+    Resolver(Dns dns, Nodes nodes, Fence fence, Prober prober, Timing timing, LongSupplier clock) {
         this.dns = dns;
+        this.nodes = nodes;
+        this.fence = fence;
+        this.prober = prober;
+        this.refreshWait = timing.refreshWait();
+        this.clock = clock;
     }
 
-    /** Returns the addresses of the attempt's node in the order in which to try them. */
-    List<InetSocketAddress> resolve(Attempt attempt) throws IOException {
+    /** Returns at least one address of the attempt's node. A {@link NoResponse} names DNS as the cause. */
+    Answer resolve(Attempt attempt) throws IOException, NoResponse {
         Node node = attempt.node;
-        var lookup = lookups.computeIfAbsent(node.host(), this::startLookup);
-        // Other attempts may be waiting for the same lookup.
-        var ownCopy = lookup.copy();
-        attempt.onCancel(() -> ownCopy.cancel(false));
+        if (node.hasIpAddress()) {
+            return new Answer(List.of(new InetSocketAddress(InetAddress.getByName(node.host()), node.port())), true);
+        }
+        Run<Found> lookup = startLookup(node.host());
+        attempt.await(lookup.result(), lookup.start() + refreshWait);
+        if (lookup.hasSucceeded()) {
+            return answerOf(lookup, node, HINT);
+        }
+        Found last = lastFound(node);
+        String cluster = fence.cluster();
+        if (last == null || cluster == null && clock.getAsLong() - last.time > UNPROBED_AGE_MAX) {
+            attempt.await(lookup.result(), attempt.until);
+            return answerOf(lookup, node, HINT);
+        }
+        if (cluster == null) {
+            return new Answer(last.of(node), false);
+        }
         try {
-            InetAddress[] found = ownCopy.get(attempt.until - Background.now(), MILLISECONDS);
-            lookups.remove(node.host(), lookup);
-            synchronized (this) {
-                return Stream.of(found).map(address -> new InetSocketAddress(address, node.port()))
-                        .sorted(Comparator.comparing(address -> ranks.getOrDefault(address, 0L))).toList();
-            }
-        } catch (ExecutionException error) {
-            lookups.remove(node.host(), lookup);
-            throw error.getCause() instanceof IOException cause ? cause : new IOException(error.getCause());
-        } catch (TimeoutException error) {
-            throw new SocketTimeoutException("the DNS lookup timed out");
-        } catch (CancellationException cancelled) {
-            throw new InterruptedIOException();
-        } catch (InterruptedException interrupt) {
-            Thread.currentThread().interrupt();
-            throw new InterruptedIOException();
+            return new Answer(prober.select(attempt, last.of(node), cluster), false);
+        } catch (Prober.NonePassed failure) {
+            // The lookup may have succeeded during the probes.
+            return answerOf(lookup, node, "check DNS, because " + failure.getMessage());
         }
     }
 
-    /** Moves an address that has not responded yet to the end, so that a concurrent attempt tries another one. */
-    synchronized void noteAttempt(InetSocketAddress address) {
-        if (ranks.size() > ADDRESSES_MAX) {
-            ranks.clear();
+    /** Starts a lookup of each node's name, so that a node that the client has not used yet has last addresses. */
+    void lookUpNodes() {
+        nodes.known().stream().filter(node -> !node.hasIpAddress()).map(Node::host).distinct()
+                .forEach(this::startLookup);
+    }
+
+    /** Makes the next use of a last address send a new probe. */
+    void forgetProbes() {
+        prober.forget();
+    }
+
+    /** Returns the answer of the lookup, and throws if the lookup has failed or not ended. */
+    private static Answer answerOf(Run<Found> lookup, Node node, String hint) throws NoResponse {
+        if (lookup.hasSucceeded()) {
+            return new Answer(lookup.result().join().of(node), true);
         }
-        ranks.merge(address, ++lastRank, (old, last) -> old == RESPONSIVE ? old : last);
+        Throwable error = lookup.error();
+        if (error == null) {
+            throw new NoResponse(false, new SocketTimeoutException("the DNS lookup timed out"), hint);
+        }
+        throw new NoResponse(false, error instanceof IOException cause ? cause : new IOException(error), hint);
     }
 
-    synchronized void noteResponse(InetSocketAddress address) {
-        ranks.put(address, RESPONSIVE);
+    /** Returns the last addresses that may be used for the node, or null. */
+    private synchronized Found lastFound(Node node) {
+        // An advertised address that the client has not accepted may be another server, which must not get the token.
+        if (!nodes.known().contains(node)) {
+            return null;
+        }
+        Host host = hosts.get(node.host());
+        return host == null ? null : host.last;
     }
 
-    synchronized void noteFailure(InetSocketAddress address) {
-        ranks.put(address, ++lastRank);
+    private synchronized Run<Found> startLookup(String name) {
+        if (!hosts.containsKey(name)) {
+            forgetFormerNodes();
+        }
+        return hosts.computeIfAbsent(name, Host::new).lookup.start();
     }
 
-    private CompletableFuture<InetAddress[]> startLookup(String host) {
-        var lookup = new CompletableFuture<InetAddress[]>();
-        Background.THREADS.execute(() -> {
-            try {
-                lookup.complete(dns.lookup(host));
-            } catch (Exception | Error error) {
-                lookup.completeExceptionally(error);
-            }
-            CompletableFuture.delayedExecutor(RESULT_AGE_MAX, MILLISECONDS, Runnable::run)
-                    .execute(() -> lookups.remove(host, lookup));
-        });
-        return lookup;
+    private void forgetFormerNodes() {
+        Set<String> names = nodes.known().stream().map(Node::host).collect(Collectors.toSet());
+        hosts.entrySet().removeIf(entry -> !names.contains(entry.getKey()) && !entry.getValue().lookup.isRunning());
     }
 }

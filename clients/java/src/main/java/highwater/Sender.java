@@ -55,19 +55,27 @@ final class Sender {
         }
         // With either value, the node drops the attempt if its connection closes.
         headers.put("highwater-hedged", String.valueOf(attempt.isHedge));
-        // The node's own error must arrive in time. It reports its cluster without waiting for its peers.
-        long left = attempt.until - attempt.start;
-        long timeout = request == Request.CLUSTER ? 50 : Math.max(left - Math.min(250, left / 5), NODE_TIMEOUT_MIN);
         String separator = request.path().contains("?") ? "&" : "?";
-        Reply reply = transmit(request, attempt, separator + "timeout=" + timeout + "ms", headers);
+        String query = separator + "timeout=" + nodeTimeout(request, attempt) + "ms";
+        Reply reply = transmit(request, attempt, query, headers);
         if (!reply.isUnauthenticated()) {
             return reply;
         }
         String hint = secret == null
                 ? "this client has no token: set token, tokenFile or HIGHWATER_TOKEN_FILE"
                 : "check that the token belongs to this cluster and has not expired or been revoked";
-        Reply.Kind kind = token.reload(secret) ? Reply.Kind.NOT_APPLIED : reply.kind();
+        Reply.Kind kind = token.reload(secret, attempt) ? Reply.Kind.NOT_APPLIED : reply.kind();
         return new Reply(kind, reply.status(), reply.headers(), reply.body(), reply.message(), hint, null);
+    }
+
+    private static long nodeTimeout(Request request, Attempt attempt) {
+        // A node reports its cluster without waiting for its peers, and a probe needs nothing else.
+        if (request == Request.CLUSTER) {
+            return attempt.probed != null ? NODE_TIMEOUT_MIN : 50;
+        }
+        // The node's own error must arrive in time.
+        long left = attempt.until - attempt.start;
+        return Math.max(left - Math.min(250, left / 5), NODE_TIMEOUT_MIN);
     }
 
     /** Returns the id of the node at an address, or null. It sends no token, because another server may respond. */
@@ -88,6 +96,12 @@ final class Sender {
             return Reply.of(attempt.node, failure);
         } finally {
             inFlight.remove(attempt);
+        }
+    }
+
+    void prepare() {
+        if (!closed) {
+            transport.prepare();
         }
     }
 

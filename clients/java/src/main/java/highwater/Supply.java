@@ -35,7 +35,6 @@ import java.util.function.LongSupplier;
  * leased for it. Only a call, the end of a refill or a slot that the handle has waited for starts a refill.
  */
 final class Supply {
-    private static final System.Logger LOG = System.getLogger("highwater");
     /** The pause after a failed refill, unless a caller is waiting. */
     private static final long REFILL_PAUSE = 1_000;
     /** A refill ends up to this long before its callers' deadline, so that they receive its error. */
@@ -67,6 +66,7 @@ final class Supply {
     private final LongSupplier clock;
     private final Executor threads;
     private final Slots slots;
+    private final Log log;
     /** The handle's entry in the queue for a slot. */
     private final Runnable onSlot = this::receiveSlot;
     /** The numbers of the refills that hold a slot. A replaced refill keeps its slot until it ends. */
@@ -99,7 +99,7 @@ final class Supply {
     private boolean closed;
 
     Supply(String name, Sizer.Bounds bounds, MaxAge maxAge, Reserve reserve, Leases leases, long deadline,
-            LongSupplier clock, Executor threads, Slots slots) {
+            LongSupplier clock, Executor threads, Slots slots, Log log) {
         this.name = name;
         this.bounds = bounds;
         this.maxAge = maxAge;
@@ -110,6 +110,7 @@ final class Supply {
         this.clock = clock;
         this.threads = threads;
         this.slots = slots;
+        this.log = log;
         this.sizer = new Sizer(bounds, maxAge);
     }
 
@@ -181,7 +182,7 @@ final class Supply {
         }
         if (warnings != null) {
             for (String warning : warnings) {
-                LOG.log(System.Logger.Level.WARNING, () -> "the reserve of " + name + " is limited" + warning);
+                log.warn("the reserve of " + name + " is limited" + warning);
             }
         }
     }
@@ -374,7 +375,7 @@ final class Supply {
             fail(number, cause);
         });
         if (isUnnoticed.get()) {
-            LOG.log(System.Logger.Level.WARNING, () -> "cannot refill sequence " + name + ": " + cause.getMessage());
+            log.warn("cannot refill sequence " + name + ": " + cause.getMessage());
         }
     }
 

@@ -10,6 +10,11 @@ record Timing(long deadline, long hedgeDelay) {
         return new Timing(deadline, Math.min(HEDGE_DELAY_MAX, deadline / 3));
     }
 
+    /** Returns how long a new connection waits for a lookup or for the CA file, if the client has an older result. */
+    long refreshWait() {
+        return hedgeDelay / 4;
+    }
+
     /** Returns the time that must be left for a retry or a hedge. A shorter one would only make the outcome unknown. */
     long retryTimeMin() {
         return Math.max(ATTEMPT_TIME_MIN, Math.min(deadline / 50, 100));

@@ -3,6 +3,7 @@ package highwater;
 import static java.nio.charset.StandardCharsets.ISO_8859_1;
 
 import java.io.IOException;
+import java.io.InterruptedIOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Map;
@@ -13,6 +14,7 @@ final class Token {
     private static final int FILE_BYTES_MAX = 1 << 16;
 
     private final Path file;
+    private final SharedTask<String> reread;
     private volatile String secret;
 
     /** Either or both arguments may be null. */
@@ -21,6 +23,7 @@ final class Token {
             throw new IllegalArgumentException("set either token or tokenFile, not both");
         }
         this.file = file;
+        this.reread = new SharedTask<>(() -> this.secret = read(file));
         this.secret = file != null ? read(file) : secret != null ? check(secret, "the token setting") : null;
     }
 
@@ -28,14 +31,20 @@ final class Token {
         return secret;
     }
 
-    /** Rereads the file. Returns whether the secret now differs from the one that a node rejected. */
-    boolean reload(String rejected) {
+    /**
+     * Returns whether the secret differs from the one that a node rejected. If it does not yet, this waits for a read
+     * of the file, at most until the attempt ends.
+     */
+    boolean reload(String rejected, Attempt attempt) {
         try {
-            if (file != null) {
-                secret = read(file);
+            // A read that is already in flight may have opened the file before its rotation, so a second one follows.
+            int reads = reread.isRunning() ? 2 : 1;
+            for (; file != null && reads > 0 && Objects.equals(secret, rejected); reads--) {
+                // If the read fails, the file may be in the middle of a rotation. The next rejection reads it again.
+                attempt.await(reread.start().result(), attempt.until);
             }
-        } catch (IllegalArgumentException ignored) {
-            // The file may be in the middle of a rotation. The next rejection reads it again.
+        } catch (InterruptedIOException ignored) {
+            // The call no longer needs this attempt.
         }
         return !Objects.equals(secret, rejected);
     }

@@ -106,9 +106,14 @@ final class Topology {
             Reply reply = sender.send(Sender.Request.CLUSTER, Attempt.single(node, timing.deadline()));
             Report report = Report.of(node, reply, fence.pinned);
             if (report.isMember() && fence.conflict(report.cluster(), report.epoch()) == null) {
-                nodes.learn(reply.body(), sender, timing.deadline());
+                learn(reply.body());
             }
         });
+    }
+
+    private void learn(Json cluster) {
+        nodes.learn(cluster, sender, timing.deadline());
+        sender.prepare();
     }
 
     private synchronized void enter(Status next) {
@@ -146,7 +151,7 @@ final class Topology {
         Report selected = fence.pinned == null ? selectNewest(members, reports) : selectPinned(members, reports);
         if (selected != null) {
             fence.bind(selected.node(), selected.cluster(), selected.epoch());
-            Background.THREADS.execute(() -> nodes.learn(selected.reply().body(), sender, timing.deadline()));
+            Background.THREADS.execute(() -> learn(selected.reply().body()));
         }
         for (Report report : reports) {
             // A wiped node rejects every token, so a rejection is final only if no node accepts the token.

@@ -10,6 +10,9 @@ interface Transport {
     Response send(Attempt attempt, String method, String target, Map<String, String> headers, String body)
             throws NoResponse;
 
+    /** Prepares for connections to the current nodes. Does not block. */
+    default void prepare() {}
+
     /** Closes the idle connections, and closes each other one when its request ends. */
     default void disconnect() {}
 

@@ -22,11 +22,17 @@ final class Trust {
     private record Loaded(byte[] pem, SSLSocketFactory sockets) {}
 
     private final Path file;
+    private final long refreshWait;
+    private final SharedTask<Void> check = new SharedTask<>(() -> {
+        reload();
+        return null;
+    });
     private volatile Loaded loaded;
 
-    /** At most one argument is set. Without either, the JVM's default context applies. */
-    Trust(Path file, SSLContext context) {
+    /** At most one of the file and the context is set. Without either, the JVM's default context applies. */
+    Trust(Path file, SSLContext context, Timing timing) {
         this.file = file;
+        this.refreshWait = timing.refreshWait();
         this.loaded = context == null ? null : new Loaded(null, context.getSocketFactory());
         try {
             reload();
@@ -35,13 +41,15 @@ final class Trust {
         }
     }
 
-    Socket handshake(Socket plain, Node node) throws IOException {
-        try {
-            reload();
-        } catch (IOException | GeneralSecurityException ignored) {
-            // The file may be in the middle of a renewal. The next connection reads it again.
+    Socket handshake(Socket plain, Attempt attempt) throws IOException {
+        if (file != null) {
+            // If the check fails, the file may be in the middle of a renewal. The next connection reads it again.
+            SharedTask.Run<Void> run = check.start();
+            attempt.await(run.result(), run.start() + refreshWait);
         }
+        Node node = attempt.node;
         var sockets = loaded == null ? (SSLSocketFactory) SSLSocketFactory.getDefault() : loaded.sockets();
+        // With an explicit host, the socket checks the certificate against it and makes no reverse lookup.
         var socket = (SSLSocket) sockets.createSocket(plain, node.host().replaceAll("[\\[\\]]", ""), node.port(), true);
         SSLParameters parameters = socket.getSSLParameters();
         parameters.setEndpointIdentificationAlgorithm("HTTPS");

@@ -31,7 +31,7 @@ class HttpTest extends Support {
             {"sequence":"photos","first":1,"last":1,"count":1,"increment":1,"cluster":"c","epoch":1,"term":1,
              "index":1,"future":{"field":[true]}}""";
 
-    private HttpTransport transport = network();
+    private HttpTransport transport = network(host -> InetAddress.getAllByName("127.0.0.1"));
     private ServerSocket listener;
     private Node node;
 
@@ -39,7 +39,7 @@ class HttpTest extends Support {
     void listen() throws IOException {
         listener = new ServerSocket(0, 50, InetAddress.getByName("127.0.0.1"));
         listener.setSoTimeout((int) PATIENCE.toMillis());
-        node = new Node(false, "127.0.0.1", listener.getLocalPort(), "");
+        node = new Node(false, "node.invalid", listener.getLocalPort(), "");
         afterTest(listener);
         afterTest(() -> transport.disconnect());
     }
@@ -158,7 +158,7 @@ class HttpTest extends Support {
         transport = network(host -> {
             lookups.incrementAndGet();
             gate.acquire();
-            return InetAddress.getAllByName(host);
+            return InetAddress.getAllByName("127.0.0.1");
         });
         NoResponse timeout = failure(send(20));
         assertFalse(timeout.sent);
@@ -219,7 +219,7 @@ class HttpTest extends Support {
         var gate = new Semaphore(0);
         transport = network(host -> {
             gate.acquire();
-            return InetAddress.getAllByName(host);
+            return InetAddress.getAllByName("127.0.0.1");
         });
         Attempt attempt = attempt();
         Task<String> cancelled = send(attempt).awaitBlocked();

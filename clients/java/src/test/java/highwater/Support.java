@@ -122,7 +122,11 @@ abstract class Support {
     }
 
     static HttpTransport network(Resolver.Dns dns) {
-        return new HttpTransport(new Trust(null, null), dns, PATIENCE.toMillis());
+        var timing = Timing.of(PATIENCE.toMillis());
+        // The client knows no node of a test, so this transport never uses last addresses.
+        var resolver = new Resolver(dns, new Nodes(List.of("unused.invalid")), new Fence(null),
+                new Prober(null, timing, Background::nanos), timing, Background::nanos);
+        return new HttpTransport(new Trust(null, null, timing), resolver, timing.deadline());
     }
 
     /** Starts a node, which exits with this JVM at the latest. It may not have a leader yet. */
