@@ -27,6 +27,11 @@ final class Resolver {
      * Test: {@code clientWithoutClusterUsesOnlyRecentAddresses}.
      */
     private static final long UNPROBED_AGE_MAX = 60_000_000_000L;
+    /**
+     * An answer that has missed the refresh wait counts as fresh for this many nanoseconds.
+     * Test: {@code lateAnswerIsFreshForOneSecond}.
+     */
+    private static final long LATE_ANSWER_AGE_MAX = 1_000_000_000L;
 
     /** The name service, which tests replace. */
     interface Dns {
@@ -36,8 +41,8 @@ final class Resolver {
     /** The addresses to connect to. Unless they are fresh, the lookup has failed or not ended. */
     record Answer(List<InetSocketAddress> addresses, boolean isFresh) {}
 
-    /** The result of a successful lookup. {@code time} is its end, on {@link #clock}. */
-    private record Found(InetAddress[] addresses, long time) {
+    /** The result of a lookup that ended at {@code time} on {@link #clock}. A late one has missed the refresh wait. */
+    private record Found(InetAddress[] addresses, long time, boolean isLate) {
         List<InetSocketAddress> of(Node node) {
             return Stream.of(addresses).map(address -> new InetSocketAddress(address, node.port())).toList();
         }
@@ -50,7 +55,9 @@ final class Resolver {
 
         Host(String name) {
             lookup = new SharedTask<>(() -> {
-                last = new Found(dns.lookup(name), clock.getAsLong());
+                long start = Background.now();
+                InetAddress[] addresses = dns.lookup(name);
+                last = new Found(addresses, clock.getAsLong(), Background.now() - start >= refreshWait);
                 return last;
             });
         }
@@ -81,6 +88,7 @@ final class Resolver {
         if (node.hasIpAddress()) {
             return new Answer(List.of(new InetSocketAddress(InetAddress.getByName(node.host()), node.port())), true);
         }
+        long began = clock.getAsLong();
         Run<Found> lookup = startLookup(node.host());
         attempt.await(lookup.result(), lookup.start() + refreshWait);
         if (lookup.hasSucceeded()) {
@@ -88,9 +96,13 @@ final class Resolver {
         }
         Found last = lastFound(node);
         String cluster = fence.cluster();
-        if (last == null || cluster == null && clock.getAsLong() - last.time > UNPROBED_AGE_MAX) {
+        if (last == null || cluster == null && began - last.time > UNPROBED_AGE_MAX) {
             attempt.await(lookup.result(), attempt.until);
             return answerOf(lookup, node, HINT);
+        }
+        // If every lookup is slow, the client must still follow a restored cluster under the same names.
+        if (last.isLate && began - last.time < LATE_ANSWER_AGE_MAX) {
+            return new Answer(last.of(node), true);
         }
         if (cluster == null) {
             return new Answer(last.of(node), false);

@@ -125,8 +125,8 @@ class ResolverTest extends Support {
     private void beginOutage(Timing timing, Resolver.Dns faulty) {
         connect(timing);
         assertEquals(Reply.Kind.SUCCESS, send().kind());
-        // With a short refresh wait, that request may have sent a probe.
-        sender.disconnect();
+        // With a short refresh wait, the answer is late, and the request may have sent a probe.
+        millis.addAndGet(1_000);
         dns = faulty;
     }
 
@@ -197,6 +197,20 @@ class ResolverTest extends Support {
 
         dns = answering(FIRST);
         assertReaches(FIRST, send(new Node(false, "other.invalid", port, "")));
+    }
+
+    @Test
+    void lateAnswerIsFreshForOneSecond() {
+        connect(HASTY);
+        send();
+        dns = hanging;
+        status = () -> member("restored");
+        sender.disconnect();
+
+        millis.addAndGet(999);
+        assertReaches(FIRST, send());
+        millis.addAndGet(1);
+        assertBlamesDns("belongs to cluster restored", send());
     }
 
     @Test
@@ -310,7 +324,7 @@ class ResolverTest extends Support {
         fence = new Fence(null);
         beginOutage(PATIENT, FAILING);
 
-        millis.addAndGet(60_000);
+        millis.addAndGet(59_000);
         assertReaches(FIRST, send());
         millis.addAndGet(1);
         assertBlamesDns("node.invalid", send());
