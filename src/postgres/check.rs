@@ -9,18 +9,22 @@ use highwater_client::Client;
 use serde::Serialize;
 use tokio_postgres::error::SqlState;
 
-use super::buffer::{Buffer, Mode};
-use super::error::{Error, Finding};
-use super::installation::RELEASE;
-use super::keys::Source;
-use super::link::Probe;
-use super::plan::{Comparison, PlannedSequence, Scope, Wanted};
-use super::roles::Tables;
-use super::rules::CONVERT_HINT;
-use super::selection::Selection;
-use super::shard::{End, Transaction, each};
-use super::sql;
-use super::survey::Survey;
+use crate::postgres::decide::Wanted;
+use crate::postgres::decide::decision::PlannedSequence;
+use crate::postgres::decide::group::Scope;
+use crate::postgres::decide::rules::CONVERT_HINT;
+use crate::postgres::decide::selection::Selection;
+use crate::postgres::error::{Error, Finding};
+use crate::postgres::plan::comparison::Comparison;
+use crate::postgres::read;
+use crate::postgres::shard::link::Probe;
+use crate::postgres::shard::roles::Tables;
+use crate::postgres::shard::{End, Shard, Transaction, each};
+use crate::postgres::sql;
+use crate::postgres::state::buffer::{Buffer, Mode};
+use crate::postgres::state::installation::RELEASE;
+use crate::postgres::state::keys::Source;
+use crate::postgres::state::survey::Survey;
 
 /// The result of a check. It has failed if there are problems.
 #[derive(Debug, Serialize)]
@@ -57,11 +61,12 @@ impl ShardReport {
 }
 
 pub(crate) async fn run(
+    shards: &[Shard],
     surveys: &mut [Survey],
     client: &Client,
     selection: Selection,
 ) -> Result<Report, Error> {
-    Survey::find_keys_in_cluster(surveys, client).await?;
+    read::find_keys_in_cluster(surveys, client).await?;
     let surveys = &*surveys;
     Error::unless_empty(selection.unmatched(surveys))?;
 
@@ -71,7 +76,7 @@ pub(crate) async fn run(
         selection,
         ..Wanted::default()
     };
-    let comparison = Comparison::new(surveys, client, &wanted, &scopes).await?;
+    let comparison = Comparison::new(shards, surveys, client, &wanted, &scopes).await?;
     let selection = &wanted.selection;
     let cluster = comparison.cluster;
 
@@ -85,9 +90,9 @@ pub(crate) async fn run(
     warnings.extend(split_tables(surveys, selection));
     warnings.extend(comparison.peers.unrecorded(surveys));
     warnings.extend(comparison.sequences.iter().filter_map(mixed_settings));
-    let attempts = each(surveys, async |survey| {
+    let attempts = each(shards.iter().zip(surveys), async |(shard, survey)| {
         let tables = Tables::converted(survey, selection);
-        Ok(try_link(survey, &tables, &cluster).await)
+        Ok(try_link(shard, survey, &tables, &cluster).await)
     });
     for (survey, attempt) in surveys.iter().zip(attempts.await?) {
         let has_problem = problems
@@ -167,11 +172,11 @@ fn shard_warnings(survey: &Survey, selection: &Selection) -> Vec<Finding> {
 
 /// Fails unless the shard and each of its roles can lease from the cluster. Returns the warnings.
 async fn try_link(
+    shard: &Shard,
     survey: &Survey,
     tables: &Tables<'_>,
     cluster: &str,
 ) -> Result<Vec<Finding>, Error> {
-    let shard = &survey.shard;
     let setup = &shard.setup;
     // The comparison has reported these, and an attempt would only fail less clearly.
     let is_broken =

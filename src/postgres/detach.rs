@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use highwater_common::wire::Number;
 use serde::Serialize;
 
-use super::error::{Error, Finding};
-use super::positions;
-use super::shard::{End, Shard};
-use super::sql::{self, literal};
-use super::survey::Survey;
+use crate::postgres::error::{Error, Finding};
+use crate::postgres::read::positions;
+use crate::postgres::shard::{End, Shard};
+use crate::postgres::sql::{self, literal};
+use crate::postgres::state::survey::Survey;
 
 /// Lets stand_in.sql replace the function.
 const DETACHING: &str = "SET LOCAL highwater.detaching = on;";
@@ -62,7 +62,7 @@ async fn latest_id(shard: &Shard, name: &str) -> Result<u64, Error> {
 }
 
 /// Installs the stand-in above the stored ids, in one transaction.
-pub(crate) async fn run(survey: &Survey) -> Result<Vec<Detached>, Error> {
+pub(crate) async fn run(shard: &Shard, survey: &Survey) -> Result<Vec<Detached>, Error> {
     let mut sequences: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (key, name) in survey.converted() {
         sequences.entry(name).or_default().push(key);
@@ -77,9 +77,9 @@ pub(crate) async fn run(survey: &Survey) -> Result<Vec<Detached>, Error> {
     let mut detached = Vec::new();
     for (name, keys) in sequences {
         let stored_id = if keys.is_empty() {
-            latest_id(&survey.shard, name).await?
+            latest_id(shard, name).await?
         } else {
-            positions::stored_id(&survey.shard, &keys).await?
+            positions::stored_id(shard, &keys).await?
         };
         let increment = survey.buffers.get(name).map_or(1, |it| it.increment);
         statements.push(format!(
@@ -91,9 +91,6 @@ pub(crate) async fn run(survey: &Survey) -> Result<Vec<Detached>, Error> {
             above: stored_id.into(),
         });
     }
-    survey
-        .shard
-        .execute(&statements.join("\n"), End::Commit)
-        .await?;
+    shard.execute(&statements.join("\n"), End::Commit).await?;
     Ok(detached)
 }

@@ -8,7 +8,7 @@ use highwater_client::ClientError;
 use serde::Serialize;
 use tokio_postgres::error::SqlState;
 
-use super::connection::ConnectError;
+use crate::postgres::connection::ConnectError;
 
 /// The reason why a command stopped.
 #[derive(Debug, thiserror::Error)]

@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
-use super::keys::KeyPath;
-
 pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequence_uses.sql");
 pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");
 pub(super) const CONSTRAINTS: &str = include_str!("../../clients/postgres/constraints.sql");
@@ -36,7 +34,7 @@ fn expand(script: &str) -> String {
 }
 
 /// Returns the query for the keys of all tables, including these columns even if they have no default.
-pub(super) fn keys<'a>(recorded: impl Iterator<Item = &'a KeyPath>) -> String {
+pub(super) fn keys<'a>(recorded: impl Iterator<Item = &'a [String; 3]>) -> String {
     let columns = array(recorded.map(|path| path.join(".")));
     (expand(KEYS).replace("$1::", "NULL::")).replace("$2::", &format!("{columns}::"))
 }

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use super::error::{Error, Finding};
-use super::keys::Source;
-use super::shard::{End, each};
-use super::sql;
-use super::survey::Survey;
+use crate::postgres::error::{Error, Finding};
+use crate::postgres::shard::{End, Shard, each};
+use crate::postgres::sql;
+use crate::postgres::state::keys::Source;
+use crate::postgres::state::survey::Survey;
 
 /// The number of sequences that one transaction drops.
 const SEQUENCES_PER_TRANSACTION: usize = 500;
@@ -23,12 +23,12 @@ const TOKEN_NAMES: &str = "SELECT to_json(option_value)
     WHERE srvname = 'highwater' AND option_name = 'user'";
 
 /// Fails if a key or another object of a shard still needs what the command removes.
-pub(crate) async fn require_unused(surveys: &[Survey]) -> Result<(), Error> {
-    let obstacles = each(surveys, async |survey| {
+pub(crate) async fn require_unused(shards: &[Shard], surveys: &[Survey]) -> Result<(), Error> {
+    let obstacles = each(shards.iter().zip(surveys), async |(shard, survey)| {
         let mut obstacles = unfinished_keys(survey);
         // The defaults of those keys would only appear again.
         if obstacles.is_empty() {
-            let objects: Vec<String> = survey.shard.read(sql::DEPENDENTS).await?;
+            let objects: Vec<String> = shard.read(sql::DEPENDENTS).await?;
             obstacles.extend(objects.into_iter().map(|object| {
                 let what = format!("{object} needs the schema highwater");
                 Finding::new(what, "change or drop that object first")
@@ -57,9 +57,8 @@ fn unfinished_keys(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Uninstalls each shard. Returns the names of the tokens that they had.
-pub(crate) async fn run(surveys: &[Survey]) -> Result<BTreeSet<String>, Error> {
-    let tokens = each(surveys, async |survey| {
-        let shard = &survey.shard;
+pub(crate) async fn run(shards: &[Shard], surveys: &[Survey]) -> Result<BTreeSet<String>, Error> {
+    let tokens = each(shards.iter().zip(surveys), async |(shard, survey)| {
         let tokens: Vec<String> = shard.read(TOKEN_NAMES).await?;
         let unlink = format!("{}; {DROP_FUNCTION}", sql::UNLINK);
         shard.execute(&unlink, End::Commit).await?;
@@ -68,16 +67,15 @@ pub(crate) async fn run(surveys: &[Survey]) -> Result<BTreeSet<String>, Error> {
             let drop = format!("DROP SEQUENCE {} CASCADE", batch.join(", "));
             shard.execute(&drop, End::Commit).await?;
         }
-        drop_schema(survey).await?;
+        drop_schema(shard, survey).await?;
         Ok(tokens)
     });
     Ok(tokens.await?.into_iter().flatten().collect())
 }
 
 /// Drops the schema, and `dblink` too if `convert` has created it and nothing else depends on it.
-async fn drop_schema(survey: &Survey) -> Result<(), Error> {
+async fn drop_schema(shard: &Shard, survey: &Survey) -> Result<(), Error> {
     const DROP_SCHEMA: &str = "DROP SCHEMA IF EXISTS highwater CASCADE";
-    let shard = &survey.shard;
     let record = survey.records.shard.as_ref();
     if record.is_some_and(|it| it.has_created_dblink) {
         let both = format!("{DROP_SCHEMA}; DROP EXTENSION IF EXISTS dblink RESTRICT");

@@ -3,59 +3,55 @@
 //!
 //! The rules are those of "Check" in docs/reference/shards.md.
 
-use highwater_client::{Client, Consistency};
+use highwater_client::Client;
 use highwater_common::wire::ProblemCode;
 
-use super::Wanted;
-use super::decision::{Change, Decision, has_code};
-use super::group::{self, Group, Part, Scope};
 use crate::import::existing;
+use crate::postgres::decide::Wanted;
+use crate::postgres::decide::decision::{Change, PlannedSequence};
+use crate::postgres::decide::group::{self, Group, Part, Scope};
+use crate::postgres::decide::peers::Peers;
+use crate::postgres::decide::rules::{self, CONVERT_HINT, REPAIR};
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::installation::{RELEASE, release_numbers};
-use crate::postgres::keys::{Key, LocalSequence, Source};
-use crate::postgres::peers::Peers;
-use crate::postgres::rules::{self, CONVERT_HINT, REPAIR};
-use crate::postgres::shard::each;
-use crate::postgres::survey::Survey;
-use crate::postgres::{constraints, positions};
+use crate::postgres::read::constraints;
+use crate::postgres::read::sequences::{self, has_code};
+use crate::postgres::shard::{Shard, each, parts_of};
+use crate::postgres::state::database::ShardId;
+use crate::postgres::state::installation::{RELEASE, release_numbers};
+use crate::postgres::state::keys::{Key, LocalSequence, Source};
+use crate::postgres::state::survey::Survey;
 
 /// The number of damaged objects that a finding names.
 const NAMED_OBJECTS: usize = 3;
 
-/// A shared sequence, its keys, and the state that they should have.
-#[derive(Debug)]
-pub(in crate::postgres) struct PlannedSequence<'a> {
-    pub(in crate::postgres) group: Group<'a>,
-    pub(in crate::postgres) decision: Decision,
-}
-
 /// A sequence that is marked as local, and still has the cap of an unfinished conversion.
 #[derive(Debug)]
-pub(in crate::postgres) struct StaleCap<'a> {
-    pub(in crate::postgres) survey: &'a Survey,
-    pub(in crate::postgres) sequence: &'a LocalSequence,
-    pub(in crate::postgres) original: &'a LocalSequence,
+pub(crate) struct StaleCap<'a> {
+    pub(crate) shard: ShardId,
+    pub(crate) sequence: &'a LocalSequence,
+    pub(crate) original: &'a LocalSequence,
 }
 
 /// The result of the comparison. Each finding except a warning fails `check`.
 #[derive(Debug)]
-pub(in crate::postgres) struct Comparison<'a> {
-    pub(in crate::postgres) sequences: Vec<PlannedSequence<'a>>,
-    pub(in crate::postgres) stale_caps: Vec<StaleCap<'a>>,
-    pub(in crate::postgres) peers: Peers,
-    pub(in crate::postgres) cluster: String,
+pub(crate) struct Comparison<'a> {
+    pub(crate) sequences: Vec<PlannedSequence<'a>>,
+    pub(crate) stale_caps: Vec<StaleCap<'a>>,
+    pub(crate) peers: Peers,
+    pub(crate) cluster: String,
     /// `convert` removes these.
-    pub(in crate::postgres) differences: Vec<Finding>,
+    pub(crate) differences: Vec<Finding>,
     /// `convert` changes nothing until the operator has fixed these.
-    pub(in crate::postgres) obstacles: Vec<Finding>,
+    pub(crate) obstacles: Vec<Finding>,
     /// Only the operator can decide these, and `convert` leaves them.
-    pub(in crate::postgres) undecided: Vec<Finding>,
-    pub(in crate::postgres) warnings: Vec<Finding>,
+    pub(crate) undecided: Vec<Finding>,
+    pub(crate) warnings: Vec<Finding>,
 }
 
 impl<'a> Comparison<'a> {
     /// Compares the selected keys, and the sequences of these other scopes.
-    pub(in crate::postgres) async fn new(
+    pub(crate) async fn new(
+        shards: &[Shard],
         surveys: &'a [Survey],
         client: &Client,
         wanted: &Wanted,
@@ -78,10 +74,12 @@ impl<'a> Comparison<'a> {
                 comparison.account_for(survey, key, wanted);
             }
         }
-        let mut groups =
-            group::group_keys(surveys, client, wanted, &mut comparison.obstacles).await?;
+        let existing = existing::read(client, &group::candidate_names(surveys, wanted)).await?;
+        let mut groups = group::group_keys(surveys, &existing, wanted, &mut comparison.obstacles);
         groups.retain(|it| it.scope == Scope::Selected || other_scopes.contains(&it.scope));
-        comparison.compare_sequences(groups, client, wanted).await?;
+        comparison
+            .compare_sequences(groups, shards, client, wanted)
+            .await?;
         Ok(comparison)
     }
 
@@ -143,7 +141,7 @@ impl<'a> Comparison<'a> {
                     self.differences
                         .push(Finding::new(what, CONVERT_HINT).on(shard));
                     self.stale_caps.push(StaleCap {
-                        survey,
+                        shard: shard.id,
                         sequence,
                         original,
                     });
@@ -198,12 +196,13 @@ impl<'a> Comparison<'a> {
     async fn compare_sequences(
         &mut self,
         groups: Vec<Group<'a>>,
+        shards: &[Shard],
         client: &Client,
         wanted: &Wanted,
     ) -> Result<(), Error> {
         let mut readings = Vec::new();
         for group in groups {
-            match group.read(group.former_cluster(&self.cluster)).await {
+            match sequences::ids(&group, shards, group.former_cluster(&self.cluster)).await {
                 Ok(reading) => readings.push((group, reading)),
                 Err(Error::Problems(problems)) => self.obstacles.extend(problems),
                 Err(error) => return Err(error),
@@ -222,7 +221,8 @@ impl<'a> Comparison<'a> {
             match group.decide(&reading, found, wanted) {
                 Ok(decision) => {
                     let sequence = PlannedSequence { group, decision };
-                    self.undecided.extend(sequence.rejected_native_ids().await?);
+                    self.undecided
+                        .extend(sequence.rejected_native_ids(shards).await?);
                     self.add(sequence);
                 }
                 // A new token would let the shards lease from this sequence too.
@@ -293,26 +293,16 @@ impl<'a> Comparison<'a> {
 impl PlannedSequence<'_> {
     /// Returns a finding for each constraint that rejects the next id of an intact range. The ranges are
     /// far apart, so a migration that works on one shard can fail the inserts of another.
-    async fn rejected_native_ids(&self) -> Result<Vec<Finding>, Error> {
-        let parts = self
-            .group
-            .parts
-            .iter()
-            .filter(|_| self.decision.is_native());
-        let rejected = each(parts, async |part| {
-            let shard = part.shard();
+    async fn rejected_native_ids(&self, shards: &[Shard]) -> Result<Vec<Finding>, Error> {
+        let Some(ranges) = self.decision.ranges() else {
+            return Ok(Vec::new());
+        };
+        let rejected = each(parts_of(&self.group, shards), async |(shard, part)| {
             let mut problems = Vec::new();
-            for local in part.locals.iter().filter(|it| it.range.is_some()) {
-                if self
-                    .decision
-                    .ranges
-                    .defects
-                    .contains_key(&(shard.id, local.sequence.oid))
-                {
-                    continue;
+            for local in &part.locals {
+                if let Some(&id) = ranges.kept.get(&(shard.id, local.sequence.oid)) {
+                    problems.extend(constraints::test(shard, &local.keys, &[id]).await?.problems);
                 }
-                let id = positions::next_value(shard, local.sequence).await?;
-                problems.extend(constraints::test(shard, &local.keys, &[id]).await?.problems);
             }
             Ok(problems)
         });
@@ -325,14 +315,10 @@ impl PlannedSequence<'_> {
         for local in &part.locals {
             let relation = &local.sequence.relation;
             if local.range.is_some() {
-                let what = match self
-                    .decision
-                    .ranges
-                    .defects
-                    .get(&(part.shard().id, local.sequence.oid))
-                {
-                    Some(defect) => format!("the sequence {relation} {defect}"),
-                    None if self.decision.is_native() => continue,
+                let id = (part.shard().id, local.sequence.oid);
+                let what = match self.decision.ranges().map(|ranges| ranges.defects.get(&id)) {
+                    Some(Some(defect)) => format!("the sequence {relation} {defect}"),
+                    Some(None) => continue,
                     None => format!("the sequence {relation} is still native"),
                 };
                 let hint = format!("unless this database is a copy for tests, {CONVERT_HINT}");
@@ -389,9 +375,6 @@ impl PlannedSequence<'_> {
 }
 
 async fn is_purged(client: &Client, group: &Group<'_>) -> bool {
-    let status = client
-        .reads(Consistency::Linearizable)
-        .status(&group.name)
-        .await;
+    let status = sequences::shared(group, client).await;
     status.is_err_and(|error| has_code(&error, ProblemCode::Retired))
 }

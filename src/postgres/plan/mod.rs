@@ -1,69 +1,27 @@
-//! Decides what `convert` will do. It only reads the shards and the cluster.
+//! Plans what `convert` will do. It only reads the shards and the cluster.
 
-mod comparison;
-mod decision;
-mod group;
-mod preview;
-mod ranges;
-mod reading;
-mod recovery;
-mod restoration;
-mod setting;
-mod unused;
+pub(crate) mod comparison;
+pub(crate) mod preview;
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU64;
 use std::time::Duration;
 
 use highwater_client::Client;
-use highwater_common::sequence::SequenceName;
 use serde::Deserialize;
 
-pub(super) use self::comparison::{Comparison, PlannedSequence, StaleCap};
-pub(crate) use self::decision::Change;
-pub(super) use self::decision::Decision;
-pub(super) use self::group::{Local, Part, Scope};
-pub(crate) use self::preview::{Action, Planned, Preview};
-pub(super) use self::ranges::bounds;
-pub(super) use self::restoration::Restoration;
-use super::buffer::Mode;
-use super::error::{Error, Finding};
-use super::link::{self, Listener};
-use super::selection::Selection;
-use super::shard::each;
-use super::survey::Survey;
-use super::{constraints, sql};
-
-/// The operator's choices about the state of the shards. Without any, they keep their state.
-#[derive(Debug, Default)]
-pub(crate) struct Wanted {
-    pub(crate) selection: Selection,
-    /// The one sequence for all selected tables.
-    pub(crate) sequence: Option<SequenceName>,
-    /// The start of the names of new sequences. `None` keeps that of the previous run.
-    pub(crate) prefix: Option<String>,
-    /// Whether the keys may change a sequence that only other databases use.
-    pub(crate) joins: bool,
-    /// `None` keeps the setting of a converted key.
-    pub(crate) mode: Option<Mode>,
-    pub(crate) margin: Option<NonZeroU64>,
-    /// The number of ids in a native range. `None` keeps the previous choice.
-    pub(crate) range_size: Option<NonZeroU64>,
-    /// The addresses of recorded shards that are gone.
-    pub(crate) forgotten: Vec<String>,
-}
-
-impl Wanted {
-    pub(super) fn prefix(&self, surveys: &[Survey]) -> String {
-        let records = surveys.iter().filter_map(|it| it.records.shard.as_ref());
-        let recorded = records.map(|it| &it.prefix).find(|it| !it.is_empty());
-        self.prefix
-            .as_ref()
-            .or(recorded)
-            .cloned()
-            .unwrap_or_default()
-    }
-}
+use crate::postgres::decide::Wanted;
+use crate::postgres::decide::decision::{Change, PlannedSequence};
+use crate::postgres::decide::group::{Local, Scope};
+use crate::postgres::decide::selection::Selection;
+use crate::postgres::error::{Error, Finding};
+use crate::postgres::plan::comparison::Comparison;
+use crate::postgres::plan::preview::{Action, Preview};
+use crate::postgres::read::constraints;
+use crate::postgres::shard::link::{self, Listener};
+use crate::postgres::shard::{Shard, each};
+use crate::postgres::sql;
+use crate::postgres::state::buffer::Mode;
+use crate::postgres::state::survey::Survey;
 
 /// The options of `convert`.
 #[derive(Debug)]
@@ -86,6 +44,7 @@ pub(crate) enum LastStep {
 /// The work of one run.
 #[derive(Debug)]
 pub(crate) struct Plan<'a> {
+    pub(super) shards: &'a [Shard],
     pub(super) surveys: &'a [Survey],
     pub(super) comparison: Comparison<'a>,
     /// The options of the foreign server for a shard without one. `None` if all keys are native, so
@@ -97,13 +56,14 @@ pub(crate) struct Plan<'a> {
 impl<'a> Plan<'a> {
     /// Plans the conversion, or returns all obstacles that it finds.
     pub(crate) async fn new(
+        shards: &'a [Shard],
         surveys: &'a [Survey],
         client: &Client,
         options: &Options,
     ) -> Result<Self, Error> {
         let selection = &options.wanted.selection;
         let scopes = [Scope::Keyless, Scope::Unselected];
-        let comparison = Comparison::new(surveys, client, &options.wanted, &scopes).await?;
+        let comparison = Comparison::new(shards, surveys, client, &options.wanted, &scopes).await?;
         let mut preview = Preview::new(surveys, selection, &comparison);
 
         let mut obstacles = selection.unmatched(surveys);
@@ -115,8 +75,8 @@ impl<'a> Plan<'a> {
                 .flat_map(|it| unswitchable_keys(it, selection)),
         );
         obstacles.extend(comparison.obstacles.clone());
-        let inspected = each(surveys, async |survey| {
-            inspect(survey, &comparison.sequences, options).await
+        let inspected = each(shards, async |shard| {
+            inspect(shard, &comparison.sequences, options).await
         });
         for found in inspected.await? {
             obstacles.extend(found.problems);
@@ -152,6 +112,7 @@ impl<'a> Plan<'a> {
         Error::unless_empty(obstacles)?;
         preview.warnings = Finding::merge(preview.warnings);
         Ok(Self {
+            shards,
             surveys,
             comparison,
             new_server: new_server?,
@@ -175,33 +136,35 @@ fn is_native(surveys: &[Survey], sequences: &[PlannedSequence<'_>], wanted: &Wan
 
 /// Returns the findings about the switches on one shard.
 async fn inspect(
-    survey: &Survey,
+    shard: &Shard,
     sequences: &[PlannedSequence<'_>],
     options: &Options,
 ) -> Result<constraints::Rejections, Error> {
     let mut found = constraints::Rejections::default();
     let mut switched = Vec::new();
     for PlannedSequence { group, decision } in sequences {
-        let Some(part) = group.part(&survey.shard) else {
+        let Some(part) = group.part(shard) else {
             continue;
         };
         let mut keys: Vec<_> = part.locals.iter().flat_map(|it| it.keys.clone()).collect();
         let limits = &decision.limits;
         let mut first_id = limits.first_id;
         let mut last_id = None;
-        if !decision.is_native() {
-            switched.extend(&part.locals);
-        } else if let Some(&[first, last]) = decision.ranges.expected.get(&survey.shard.id) {
-            keys.extend(&part.converted);
-            first_id = first;
-            last_id = Some(last);
-        } else {
-            continue;
+        match decision.ranges() {
+            None => switched.extend(&part.locals),
+            Some(ranges) => {
+                let Some(&[first, last]) = ranges.expected.get(&shard.id) else {
+                    continue;
+                };
+                keys.extend(&part.converted);
+                first_id = first;
+                last_id = Some(last);
+            }
         }
         // A constraint on the remainder accepts only one of two consecutive ids.
         let second_id = (first_id + decision.settings.increment).min(limits.max_value);
         let ids = Vec::from_iter([first_id, second_id].into_iter().chain(last_id));
-        let mut rejections = constraints::test(&survey.shard, &keys, &ids).await?;
+        let mut rejections = constraints::test(shard, &keys, &ids).await?;
         for problem in rejections
             .problems
             .iter_mut()
@@ -212,7 +175,7 @@ async fn inspect(
         found.problems.extend(rejections.problems);
         found.warnings.extend(rejections.warnings);
     }
-    let uses = sequence_uses(survey, &switched).await?;
+    let uses = sequence_uses(shard, &switched).await?;
     match options.last_step {
         LastStep::Cap => found.warnings.extend(uses),
         LastStep::Switch => found.problems.extend(uses),
@@ -243,7 +206,7 @@ fn unswitchable_keys(survey: &Survey, selection: &Selection) -> Vec<Finding> {
 }
 
 /// Returns a finding for each object of a shard that would fail without one of these sequences.
-async fn sequence_uses(survey: &Survey, switched: &[&Local<'_>]) -> Result<Vec<Finding>, Error> {
+async fn sequence_uses(shard: &Shard, switched: &[&Local<'_>]) -> Result<Vec<Finding>, Error> {
     #[derive(Deserialize)]
     struct Use {
         sequence: String,
@@ -263,8 +226,8 @@ async fn sequence_uses(survey: &Survey, switched: &[&Local<'_>]) -> Result<Vec<F
         let hint = format!(
             "add --native, or see docs/reference/shards.md#code-that-names-a-sequence; {mark}"
         );
-        Some(Finding::new(what, hint).on(&survey.shard))
+        Some(Finding::new(what, hint).on(shard))
     };
-    let uses = survey.shard.read(&query).await?;
+    let uses = shard.read(&query).await?;
     Ok(uses.into_iter().filter_map(finding).collect())
 }

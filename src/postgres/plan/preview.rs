@@ -6,11 +6,12 @@ use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Number;
 use serde::Serialize;
 
-use super::{Change, Comparison, PlannedSequence};
-use crate::postgres::buffer::Mode;
+use crate::postgres::decide::decision::{Change, PlannedSequence};
+use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::Finding;
-use crate::postgres::selection::Selection;
-use crate::postgres::survey::Survey;
+use crate::postgres::plan::comparison::Comparison;
+use crate::postgres::state::buffer::Mode;
+use crate::postgres::state::survey::Survey;
 
 /// The number of sequences that a buffer adds to its database.
 const REGISTERS: i64 = 7;
@@ -92,7 +93,7 @@ impl Preview {
 }
 
 impl PlannedSequence<'_> {
-    pub(in crate::postgres) fn action(&self) -> Action {
+    pub(crate) fn action(&self) -> Action {
         let Self { group, decision } = self;
         let needs_default = group.parts.iter().any(|part| {
             if decision.is_native() {
@@ -113,7 +114,7 @@ impl PlannedSequence<'_> {
             .any(|it| decision.change_of(it).is_some());
         if changes_buffer
             || decision.needs_discard()
-            || decision.ranges.count > 0
+            || decision.new_ranges().is_some()
             || decision.change == Change::Advance
         {
             return Action::Configure;
@@ -133,8 +134,8 @@ impl PlannedSequence<'_> {
             increment: decision.settings.increment,
             max_value: limits.max_value.into(),
             used_ratio: limits.first_id.saturating_sub(1) as f64 / limits.max_value as f64,
-            mode: decision.mode,
-            range_size: (decision.ranges.count > 0).then(|| decision.ranges.size.into()),
+            mode: decision.mode(),
+            range_size: decision.new_ranges().map(|ranges| ranges.size.into()),
         }
     }
 
@@ -150,12 +151,9 @@ impl PlannedSequence<'_> {
                  ids; see docs/reference/shards.md#keys-that-already-collide",
             ));
         }
-        if decision.ranges.are_small() {
+        if let Some(ranges) = decision.new_ranges().filter(|ranges| ranges.are_small()) {
             warnings.push(Finding::new(
-                format!(
-                    "each new range of {name} has only {} ids",
-                    decision.ranges.size
-                ),
+                format!("each new range of {name} has only {} ids", ranges.size),
                 "if a shard may use more before the next `convert`, choose a larger --range",
             ));
         }

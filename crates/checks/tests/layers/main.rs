@@ -101,7 +101,14 @@ agent                  | agent                              | server::cross_site
 bench                  | bench                              | history
 marks                  | marks                              | server::sql
 import                 | import                             | marks
-postgres               | postgres                           | import
+postgres::base         | postgres::connection postgres::error postgres::sql |
+postgres::state        | postgres::state                    | postgres::base
+postgres::decide       | postgres::decide                   | import postgres::base postgres::state
+postgres::shard        | postgres::shard                    | postgres::base postgres::state postgres::decide
+postgres::read         | postgres::read                     | import postgres::base postgres::state postgres::decide postgres::shard
+postgres::plan         | postgres::plan                     | import postgres::base postgres::state postgres::decide postgres::shard postgres::read
+postgres::apply        | postgres::apply                    | import postgres::base postgres::state postgres::decide postgres::shard postgres::read postgres::plan
+postgres               | postgres                           | postgres::base postgres::state postgres::decide postgres::shard postgres::read postgres::plan
 cli                    | cli                                | history harness server agent bench marks import postgres
 public_api             | chaos client fuzzing history wire  | history harness server marks
 ";

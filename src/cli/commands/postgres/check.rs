@@ -6,7 +6,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::humanize::precise_duration;
 use crate::cli::output::{Format, Output, Table, or_dash};
 use crate::postgres::check::{self, ShardReport};
-use crate::postgres::survey::Survey;
+use crate::postgres::read;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -31,8 +31,9 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let client = args.connect.unpinned_client()?;
-    let mut surveys = Survey::read_all(args.shards.connect().await?).await?;
-    let report = match check::run(&mut surveys, &client, args.tables.selection()).await {
+    let shards = args.shards.connect().await?;
+    let mut surveys = read::surveys(&shards).await?;
+    let report = match check::run(&shards, &mut surveys, &client, args.tables.selection()).await {
         Ok(report) => report,
         Err(error) => {
             // The reserves matter most while the cluster is down.

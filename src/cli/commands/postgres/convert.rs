@@ -11,12 +11,15 @@ use super::{Shards, Tables, confirm, counted, note, printable};
 use crate::cli::args::{Connect, parse_duration};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output, Table};
-use crate::postgres::buffer::Mode;
-use crate::postgres::convert::{self, Progress};
-use crate::postgres::exclusion::Exclusion;
-use crate::postgres::link::{Listener, Node};
-use crate::postgres::plan::{Action, Change, LastStep, Options, Plan, Planned, Preview, Wanted};
-use crate::postgres::survey::Survey;
+use crate::postgres::apply::{self, Progress};
+use crate::postgres::decide::Wanted;
+use crate::postgres::decide::decision::Change;
+use crate::postgres::plan::preview::{Action, Planned, Preview};
+use crate::postgres::plan::{LastStep, Options, Plan};
+use crate::postgres::read;
+use crate::postgres::shard::exclusion::Exclusion;
+use crate::postgres::shard::link::{Listener, Node};
+use crate::postgres::state::buffer::Mode;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -151,14 +154,15 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
     } else {
         Some(Exclusion::acquire(&args.shards.addresses()?).await?)
     };
-    let mut surveys = Survey::read_all(args.shards.connect().await?).await?;
-    Survey::find_keys_in_cluster(&mut surveys, &client).await?;
+    let shards = args.shards.connect().await?;
+    let mut surveys = read::surveys(&shards).await?;
+    read::find_keys_in_cluster(&mut surveys, &client).await?;
     if args.native {
         for survey in &mut surveys {
-            survey.include_all_named(&options.wanted.selection);
+            options.wanted.selection.include_named_sequences(survey);
         }
     }
-    let mut plan = Plan::new(&surveys, &client, &options).await?;
+    let mut plan = Plan::new(&shards, &surveys, &client, &options).await?;
 
     let preview = &plan.preview;
     // With JSON, a confirmed run prints only its result.
@@ -257,7 +261,7 @@ async fn apply(
         }
         Progress::Warning(warning) => note("warning", warning, output),
     };
-    let result = convert::apply(plan, client, options, report).await;
+    let result = apply::run(plan, client, options, report).await;
     Ok(result.inspect_err(|_| show(&state.borrow()))?)
 }
 

@@ -6,8 +6,8 @@ use super::{address, confirm, counted};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
 use crate::postgres::detach;
+use crate::postgres::read;
 use crate::postgres::shard::Shard;
-use crate::postgres::survey::Survey;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -34,7 +34,8 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let address = address(&args.database, "the database")?;
-    let survey = Survey::read(Shard::connect(&address).await?).await?;
+    let shard = Shard::connect(&address).await?;
+    let survey = read::survey(&shard).await?;
     if !args.force {
         detach::require_copy(&survey).await?;
     }
@@ -43,7 +44,7 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
             format!("{address} will count locally, so its ids will repeat those of the shards.");
         confirm(effect, output)?;
     }
-    let sequences = detach::run(&survey).await?;
+    let sequences = detach::run(&shard, &survey).await?;
     let count = counted(sequences.len(), "sequence");
     output.data(
         format_args!("{address} is detached, and counts locally for {count}"),

@@ -16,8 +16,8 @@ use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output};
 use crate::postgres::connection::Address;
+use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::selection::Selection;
 use crate::postgres::shard::Shard;
 
 const EXAMPLES: &str = "\

@@ -5,8 +5,8 @@ use serde_json::json;
 use super::{Shards, confirm, counted, printable};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output};
-use crate::postgres::exclusion::Exclusion;
-use crate::postgres::survey::Survey;
+use crate::postgres::read;
+use crate::postgres::shard::exclusion::Exclusion;
 use crate::postgres::uninstall;
 
 const EXAMPLES: &str = "\
@@ -30,16 +30,17 @@ pub(super) struct Args {
 
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let _exclusion = Exclusion::acquire(&args.shards.addresses()?).await?;
-    let surveys = Survey::read_all(args.shards.connect().await?).await?;
-    uninstall::require_unused(&surveys).await?;
-    let shards = counted(surveys.len(), "shard");
+    let shards = args.shards.connect().await?;
+    let surveys = read::surveys(&shards).await?;
+    uninstall::require_unused(&shards, &surveys).await?;
+    let count = counted(surveys.len(), "shard");
     if !args.yes {
         let effect = format!(
-            "This removes Highwater from {shards}. Code that calls highwater.next_id will fail."
+            "This removes Highwater from {count}. Code that calls highwater.next_id will fail."
         );
         confirm(effect, output)?;
     }
-    let tokens = uninstall::run(&surveys).await?;
+    let tokens = uninstall::run(&shards, &surveys).await?;
     if output.format() == Format::Text {
         for token in &tokens {
             let token = printable(token);
@@ -49,7 +50,7 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
         }
     }
     output.data(
-        format_args!("uninstalled from {shards}"),
+        format_args!("uninstalled from {count}"),
         &json!({"uninstalled": surveys.len(), "tokens": tokens}),
     )?;
     Ok(Exit::Ok)

@@ -1,0 +1,58 @@
+//! Decides what the keys of each shared sequence need. This module has no connection, so its tests need
+//! no database.
+//!
+//! `group` collects the keys of a sequence, `reading` sums up their ids, and `decision` chooses the
+//! changes with the help of the other modules.
+
+pub(crate) mod decision;
+pub(crate) mod group;
+pub(crate) mod margin;
+pub(crate) mod naming;
+pub(crate) mod peers;
+pub(crate) mod ranges;
+pub(crate) mod reading;
+pub(crate) mod recovery;
+pub(crate) mod restoration;
+pub(crate) mod rules;
+pub(crate) mod selection;
+pub(crate) mod setting;
+pub(crate) mod unused;
+
+use std::num::NonZeroU64;
+
+use highwater_common::sequence::SequenceName;
+
+use crate::postgres::decide::selection::Selection;
+use crate::postgres::state::buffer::Mode;
+use crate::postgres::state::survey::Survey;
+
+/// The operator's choices about the state of the shards. Without any, they keep their state.
+#[derive(Debug, Default)]
+pub(crate) struct Wanted {
+    pub(crate) selection: Selection,
+    /// The one sequence for all selected tables.
+    pub(crate) sequence: Option<SequenceName>,
+    /// The start of the names of new sequences. `None` keeps that of the previous run.
+    pub(crate) prefix: Option<String>,
+    /// Whether the keys may change a sequence that only other databases use.
+    pub(crate) joins: bool,
+    /// `None` keeps the setting of a converted key.
+    pub(crate) mode: Option<Mode>,
+    pub(crate) margin: Option<NonZeroU64>,
+    /// The number of ids in a native range. `None` keeps the previous choice.
+    pub(crate) range_size: Option<NonZeroU64>,
+    /// The addresses of recorded shards that are gone.
+    pub(crate) forgotten: Vec<String>,
+}
+
+impl Wanted {
+    pub(crate) fn prefix(&self, surveys: &[Survey]) -> String {
+        let records = surveys.iter().filter_map(|it| it.records.shard.as_ref());
+        let recorded = records.map(|it| &it.prefix).find(|it| !it.is_empty());
+        self.prefix
+            .as_ref()
+            .or(recorded)
+            .cloned()
+            .unwrap_or_default()
+    }
+}

@@ -1,0 +1,102 @@
+//! Tracks which databases are shards of one another, so that a command notices one that is missing.
+//!
+//! The rules are those of "Listed shards" in docs/reference/shards.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::postgres::decide::rules::CONVERT_HINT;
+use crate::postgres::error::Finding;
+use crate::postgres::state::database::{Database, ShardId};
+use crate::postgres::state::survey::Survey;
+
+/// The listed shards, and the shards that they have recorded.
+#[derive(Debug)]
+pub(crate) struct Peers {
+    /// The id under which the others record each listed shard.
+    ids: BTreeMap<ShardId, String>,
+    /// The address of each listed shard, by that id.
+    listed: BTreeMap<String, String>,
+    /// The same for the recorded shards that are not listed.
+    unlisted: BTreeMap<String, String>,
+}
+
+impl Peers {
+    /// Fails if an address to forget is that of a listed shard.
+    pub(crate) fn new(surveys: &[Survey], forgotten: &[String]) -> Result<Self, Finding> {
+        let mut ids = BTreeMap::new();
+        let mut listed = BTreeMap::new();
+        // A copy has the record of its original, so the originals choose first.
+        let (originals, copies): (Vec<_>, Vec<_>) = surveys.iter().partition(|it| it.is_original);
+        for survey in originals.into_iter().chain(copies) {
+            let shard = &survey.shard;
+            let recorded = survey.records.shard.as_ref().filter(|_| survey.is_original);
+            let recorded = recorded.map(|record| record.id.clone());
+            // An interrupted run must choose the same id again. A clone of a shard's files also
+            // has its location, but not its address.
+            let location = &shard.setup.location();
+            let mut candidates = recorded.into_iter().chain([hash(location)]);
+            let id = candidates.find(|id| !listed.contains_key(id));
+            let id = id.unwrap_or_else(|| hash(&format!("{location} {shard}")));
+            listed.insert(id.clone(), shard.to_string());
+            ids.insert(shard.id, id);
+        }
+
+        let records = surveys.iter().filter_map(|it| it.records.shard.as_ref());
+        let mut unlisted: BTreeMap<_, _> = records.flat_map(|it| it.peers.clone()).collect();
+        // A database at the address of a recorded shard has replaced it.
+        let addresses = BTreeSet::from_iter(listed.values());
+        unlisted.retain(|id, address| !listed.contains_key(id) && !addresses.contains(address));
+        if let Some(address) = forgotten.iter().find(|it| addresses.contains(it)) {
+            let what = format!("{address} is listed, and also passed to --forget");
+            return Err(Finding::new(what, "remove one of them"));
+        }
+        unlisted.retain(|_, address| !forgotten.contains(address));
+        Ok(Self {
+            ids,
+            listed,
+            unlisted,
+        })
+    }
+
+    pub(crate) fn id_of(&self, shard: &Database) -> String {
+        self.ids.get(&shard.id).cloned().unwrap_or_default()
+    }
+
+    /// Returns the other shards that this one must record.
+    pub(crate) fn of(&self, shard: &Database) -> BTreeMap<String, String> {
+        let mut peers = self.unlisted.clone();
+        peers.extend(self.listed.clone());
+        peers.remove(&self.id_of(shard));
+        peers
+    }
+
+    /// Returns a finding for each shard whose record lacks a listed shard.
+    pub(crate) fn unrecorded(&self, surveys: &[Survey]) -> impl Iterator<Item = Finding> {
+        surveys.iter().filter_map(|survey| {
+            let recorded = &survey.records.shard.as_ref()?.peers;
+            let own_id = self.id_of(&survey.shard);
+            let mut others = self.listed.iter().filter(|(id, _)| **id != own_id);
+            let (_, address) = others.find(|(id, _)| !recorded.contains_key(*id))?;
+            let what = format!("{address} is not recorded as a shard, so a recovery could omit it");
+            Some(Finding::new(what, CONVERT_HINT).on(&survey.shard))
+        })
+    }
+
+    /// Returns a finding for each recorded shard that is not listed.
+    pub(crate) fn missing(&self) -> impl Iterator<Item = Finding> {
+        self.unlisted.values().map(|address| {
+            let quoted = address.replace('\'', r"'\''");
+            Finding::new(
+                format!("{address} was converted with these shards, but is not listed"),
+                format!(
+                    "list it; if it no longer exists or has another address, run `convert` with \
+                     --forget '{quoted}'"
+                ),
+            )
+        })
+    }
+}
+
+fn hash(text: &str) -> String {
+    format!("{:.16}", blake3::hash(text.as_bytes()).to_string())
+}

@@ -1,0 +1,216 @@
+//! Decides whether the cluster has lost grants of one shared sequence, and the mark and the settings
+//! that recover it.
+//!
+//! The rules are those of "Recovery" in docs/reference/shards.md.
+
+use std::num::NonZeroU64;
+
+use highwater_common::sequence::NUMBER_SAFE_MAX;
+use highwater_common::wire::SequenceStatusBody;
+
+use crate::import::existing::value;
+use crate::postgres::decide::decision::LARGEST_RESERVE;
+use crate::postgres::decide::group::{Group, INTEGER_MAX, Part};
+use crate::postgres::decide::margin::Usage;
+use crate::postgres::decide::reading::{Leased, Reading};
+use crate::postgres::error::Finding;
+use crate::postgres::state::record::SharedSettings;
+
+const SMALLINT_MAX: u64 = i16::MAX.unsigned_abs() as u64;
+/// An id that no shard has leased may advance its sequence by this fraction of the remaining ids.
+const STRAY_DIVISOR: u64 = 10;
+const HINT: &str = "check --url; if this is the shards' cluster, run `highwater postgres convert` \
+    on all shards; see docs/reference/shards.md#recovery";
+
+impl Reading {
+    /// Returns the lowest mark that covers the lost grants. The margin starts at the shards' ids and not
+    /// at the present mark, so that the advance of a restore or of an interrupted run counts towards it.
+    pub(crate) fn recovered_mark(
+        &self,
+        usage: &Usage,
+        known: Option<SharedSettings>,
+        margin: Option<NonZeroU64>,
+    ) -> Option<u64> {
+        let id = self.leased.as_ref()?.id;
+        if margin.is_none() && !self.has_unknown_leases {
+            return Some(id);
+        }
+        let max_value = known.map_or(usage.column_max, |it| it.max_value);
+        Some(id + usage.margin_above(id, max_value, margin))
+    }
+}
+
+impl Group<'_> {
+    /// Returns the cluster that the shards have recorded, if that is not the `present` one.
+    pub(crate) fn former_cluster(&self, present: &str) -> Option<String> {
+        // A detached copy keeps the records of its original, but none of its ids.
+        let is_detached =
+            |it: &Part<'_>| it.shard().setup.has_stand_in && !it.survey.has_own_range();
+        let parts = self.parts.iter().filter(|part| !is_detached(part));
+        let mut recorded = parts.filter_map(|part| part.record?.cluster.as_ref());
+        recorded.find(|it| *it != present).cloned()
+    }
+
+    /// Returns a finding if the cluster could grant an id again.
+    pub(crate) fn lost_grants(
+        &self,
+        reading: &Reading,
+        found: Option<&SequenceStatusBody>,
+    ) -> Option<Finding> {
+        let leased = reading.leased.as_ref();
+        if let Some(finding) = leased.and_then(|it| self.id_above_mark(it, found)) {
+            return Some(finding);
+        }
+        // The mark may have passed the listed shards' ids since, or be below those of other users.
+        let former = reading.former_cluster.as_ref()?;
+        let what = format!("the shards' cluster {former} was restored or replaced");
+        Some(Finding::new(what, HINT))
+    }
+
+    fn id_above_mark(
+        &self,
+        leased: &Leased,
+        found: Option<&SequenceStatusBody>,
+    ) -> Option<Finding> {
+        let name = &self.name;
+        let id = leased.id;
+        let what = match found {
+            None => format!("the shard has ids of the sequence {name}, which this cluster lacks"),
+            Some(found) if found.next.is_none_or(|next| value(next) > id) => return None,
+            Some(_) if leased.is_stored => {
+                format!("the stored id {id} is above the mark of the sequence {name}")
+            }
+            Some(_) => format!("the leased id {id} is above the mark of the sequence {name}"),
+        };
+        Some(Finding::new(what, HINT).on(&leased.shard))
+    }
+
+    /// Fails if a stored id is far above every grant. It may be a sentinel or a typo, and a mark can
+    /// never be lowered.
+    pub(crate) fn require_no_stray_id(
+        &self,
+        reading: &Reading,
+        settings: SharedSettings,
+        found: Option<&SequenceStatusBody>,
+    ) -> Result<(), Finding> {
+        let Some(Leased { id, shard, .. }) = &reading.leased else {
+            return Ok(());
+        };
+        // Only the stored ids show what the lost cluster has granted.
+        if found.is_none() && reading.has_unknown_leases {
+            return Ok(());
+        }
+        let mark = found.and_then(|it| it.high).map_or(settings.start, value);
+        let granted_id = mark.max(reading.held_id);
+        let max_value = settings.max_value.min(self.column_max());
+        if id.saturating_sub(granted_id) <= max_value.saturating_sub(granted_id) / STRAY_DIVISOR {
+            return Ok(());
+        }
+        let name = &self.name;
+        let what = format!(
+            "the stored id {id} is above the mark of the sequence {name}, by more than 10% of its remaining ids"
+        );
+        let creation = match found {
+            Some(_) => String::new(),
+            None => format!("run `{}`, and ", self.create_command(settings)),
+        };
+        let hint = format!(
+            "if that id is a mistake, correct the row or the native sequence that has it; otherwise \
+             {creation}advance the sequence as in docs/reference/shards.md#load-rows-with-their-ids"
+        );
+        Err(Finding::new(what, hint).on(shard))
+    }
+
+    /// Fails if a lost sequence was created again, with settings that change the meaning of its ids.
+    pub(crate) fn require_recorded_form(&self, settings: SharedSettings) -> Result<(), Finding> {
+        let Some(recorded) = self.recorded_settings() else {
+            return Ok(());
+        };
+        let difference = if recorded.increment > settings.increment {
+            // The blocks of a client would overlap.
+            format!("the increment {}", recorded.increment)
+        } else if recorded.time.is_some() && settings.time.is_none() {
+            "a time layout".to_owned()
+        } else {
+            return Ok(());
+        };
+        let name = &self.name;
+        Err(Finding::new(
+            format!("the sequence {name} had {difference}, which it lacks in this cluster"),
+            format!(
+                "check --url; if this is the shards' cluster, run `highwater sequence retire {name}` and `{}`",
+                self.create_command(recorded)
+            ),
+        ))
+    }
+
+    /// Returns the fix for a lost and exhausted sequence, if its keys can store higher ids.
+    pub(crate) fn higher_maximum_hint(
+        &self,
+        settings: SharedSettings,
+        highest_id: u64,
+    ) -> Option<String> {
+        let max_value = self.usual_max(Some(highest_id));
+        (max_value > settings.max_value).then(|| {
+            let command = self.create_command(SharedSettings {
+                max_value,
+                ..settings
+            });
+            format!("if its ids may exceed that maximum, run `{command}`, and then `convert` again")
+        })
+    }
+
+    fn create_command(&self, settings: SharedSettings) -> String {
+        let SharedSettings {
+            start,
+            increment,
+            max_value,
+            max_lease,
+            cache,
+            time,
+        } = settings;
+        let time = time.map(|it| format!(" --time {it}")).unwrap_or_default();
+        format!(
+            "highwater sequence create {} --start {start} --increment {increment} --max-value {max_value} \
+             --max-lease {max_lease} --cache {cache}{time}",
+            self.name
+        )
+    }
+
+    fn recorded_settings(&self) -> Option<SharedSettings> {
+        self.parts.iter().find_map(|part| part.record?.settings)
+    }
+
+    /// Returns the settings of a sequence that the cluster lacks, if the shards have used it.
+    pub(crate) fn lost_settings(&self, leased_id: Option<u64>) -> Option<SharedSettings> {
+        if let Some(mut recorded) = self.recorded_settings() {
+            let is_exhausted =
+                leased_id > Some(recorded.max_value.saturating_sub(recorded.increment));
+            // The keys may have been widened since. Any other maximum is the user's own choice.
+            let is_type_limit = [SMALLINT_MAX, INTEGER_MAX].contains(&recorded.max_value);
+            if is_exhausted && is_type_limit || leased_id > Some(recorded.max_value) {
+                recorded.max_value = self.usual_max(leased_id);
+            }
+            return Some(recorded);
+        }
+        // Without a record, the lowest start makes any local id count as a possible overlap.
+        let buffers = self.parts.iter().filter_map(|part| part.buffer);
+        let increment = buffers.map(|it| it.increment).max().unwrap_or(1).max(1);
+        Some(SharedSettings {
+            start: (leased_id? - 1) % increment + 1,
+            increment,
+            max_value: self.usual_max(leased_id),
+            max_lease: LARGEST_RESERVE,
+            cache: 0,
+            time: None,
+        })
+    }
+
+    /// Returns the maximum of the narrowest key. Ids stay JSON numbers, unless they are already larger.
+    fn usual_max(&self, leased_id: Option<u64>) -> u64 {
+        if leased_id > Some(NUMBER_SAFE_MAX / 2) {
+            return self.column_max();
+        }
+        self.column_max().min(NUMBER_SAFE_MAX)
+    }
+}

@@ -1,0 +1,144 @@
+//! Reads the highest stored and leased ids of a shard, and the positions of its local sequences.
+
+use std::collections::BTreeSet;
+
+use highwater_common::sequence::SequenceName;
+use tokio_postgres::error::SqlState;
+
+use crate::postgres::decide::margin::Counter;
+use crate::postgres::error::{Error, Finding};
+use crate::postgres::shard::Shard;
+use crate::postgres::sql::{self, identifier, literal};
+use crate::postgres::state::keys::{Key, LocalSequence};
+
+/// The number of a table's highest ids that show whether each value of its sequence is one id.
+const SAMPLED_IDS: usize = 10;
+
+/// Returns the highest id of these keys, or 0 if they have no positive one.
+pub(crate) async fn stored_id(shard: &Shard, keys: &[&Key]) -> Result<u64, Error> {
+    let ids = highest_stored(shard, keys, |_| String::new()).await?;
+    Ok(ids.into_iter().max().unwrap_or(0))
+}
+
+/// Returns the highest id of each key within each of these ranges. A key without an index is scanned
+/// only once.
+pub(crate) async fn stored_ids_within(
+    shard: &Shard,
+    keys: &[&Key],
+    ranges: &[[u64; 2]],
+) -> Result<Vec<u64>, Error> {
+    if ranges.is_empty() {
+        return Ok(Vec::new());
+    }
+    let starts = sql::array(
+        ranges
+            .iter()
+            .map(|[first, _]| first)
+            .collect::<BTreeSet<_>>(),
+    );
+    highest_stored(shard, keys, |column| {
+        let tests = ranges
+            .iter()
+            .map(|[first, last]| format!("{column} BETWEEN {first} AND {last}"));
+        let is_within = tests.collect::<Vec<_>>().join(" OR ");
+        format!("WHERE {is_within} GROUP BY width_bucket({column}::numeric, {starts}::numeric[])")
+    })
+    .await
+}
+
+async fn highest_stored(
+    shard: &Shard,
+    keys: &[&Key],
+    filter: impl Fn(&str) -> String,
+) -> Result<Vec<u64>, Error> {
+    let mut highest = Vec::new();
+    for key in keys.iter().filter(|key| !key.is_free_sequence()) {
+        // The query of a table covers its partitions, which the role may be unable to read.
+        let is_parent = |other: &&Key| !other.is_inherited && other.path() == key.path();
+        if key.is_inherited && keys.iter().any(is_parent) {
+            continue;
+        }
+        let query = format!(
+            "SELECT trunc(least(greatest(max({})::numeric, 0), {})) FROM {} {}",
+            identifier(&key.column),
+            i64::MAX,
+            key.relation,
+            filter(&identifier(&key.column))
+        );
+        highest.extend(shard.read::<u64>(&query).await.map_err(explain_denial)?);
+    }
+    Ok(highest)
+}
+
+/// Returns the highest id that a buffer has leased, or 0. The registers keep it after a restart, a
+/// discard and the deletion of the rows. A value above `max_value` is not an id.
+pub(crate) async fn held_id(
+    shard: &Shard,
+    name: &SequenceName,
+    max_value: u64,
+) -> Result<u64, Error> {
+    let query = sql::HELD_ID.replace("$1::", &format!("{}::", literal(name)));
+    let ids: Vec<u64> = shard.read(&query).await.map_err(explain_denial)?;
+    Ok(ids
+        .into_iter()
+        .filter(|id| *id <= max_value)
+        .max()
+        .unwrap_or(0))
+}
+
+fn explain_denial(error: Error) -> Error {
+    if !error.has_state(&[SqlState::INSUFFICIENT_PRIVILEGE]) {
+        return error;
+    }
+    let hint = "connect as a role that can read all rows and sequences, such as a member of \
+        pg_read_all_data; with row security, it needs BYPASSRLS";
+    Finding::new(error.to_string(), hint).into()
+}
+
+/// Reads a local sequence, which supplies these keys.
+pub(crate) async fn counter(
+    shard: &Shard,
+    sequence: &LocalSequence,
+    keys: &[&Key],
+) -> Result<Counter, Error> {
+    // Any table may store the values of a free sequence.
+    let stored_id = if keys.iter().all(|key| key.is_free_sequence()) {
+        "greatest(last_value, 0)".to_owned()
+    } else {
+        stored_id(shard, keys).await?.to_string()
+    };
+    let is_between_values = |key: &&Key| {
+        let column = identifier(&key.column);
+        format!(
+            "EXISTS (SELECT FROM (SELECT {column} FROM {} AS stored
+                WHERE {column} <= least(s.last_value::numeric + p.seqincrement - 1, p.seqmax)::int8
+                ORDER BY 1 DESC LIMIT {SAMPLED_IDS}) AS latest (id)
+                WHERE (id::numeric - s.last_value) % seqincrement <> 0)",
+            key.relation
+        )
+    };
+    // Nothing shows how the values of a free sequence are used, so each may be a block.
+    let has_blocks = |key: &&Key| {
+        if key.is_free_sequence() {
+            "true".to_owned()
+        } else {
+            is_between_values(key)
+        }
+    };
+    let samples: Vec<_> = keys.iter().map(has_blocks).collect();
+    let query = format!(
+        "SELECT json_build_object('value', greatest(last_value, 0), 'increment', seqincrement,
+            'is_called', is_called, 'max_value', seqmax, 'stored_id', {stored_id},
+            'has_blocks', CASE WHEN seqincrement > 1 THEN {} ELSE false END)
+         FROM {} s, pg_sequence p WHERE seqrelid = {}::regclass",
+        samples.join(" OR "),
+        sequence.relation,
+        literal(&sequence.relation)
+    );
+    let counter: Option<Counter> = shard.read(&query).await.map_err(explain_denial)?.pop();
+    let counter = counter.ok_or_else(|| {
+        let what = format!("{} was dropped", sequence.relation);
+        Finding::new(what, "run the command again").on(shard)
+    })?;
+    Ok(counter.with_id((shard.id, sequence.oid)))
+}

@@ -1,0 +1,166 @@
+//! Reads, configures and discards the buffers of a shard. clients/postgres/highwater.sql implements
+//! them.
+
+use std::collections::BTreeMap;
+
+use highwater_common::sequence::SequenceName;
+use tokio_postgres::error::SqlState;
+
+use crate::postgres::error::{Error, Finding};
+use crate::postgres::shard::{End, Shard, each};
+use crate::postgres::sql::{array, literal};
+use crate::postgres::state::buffer::{Buffer, Mode};
+use crate::postgres::state::installation::Installation;
+use crate::postgres::state::record::Records;
+
+/// The number of buffers per transaction, which locks the registers of each.
+const BATCH: usize = 20;
+
+/// A key with at least this many ids is wide, so a large reserve costs it nothing.
+const WIDE_IDS: u64 = 1_000_000_000_000;
+/// The smallest reserve of a wide key.
+const WIDE_FLOOR: u64 = 100_000;
+
+/// Returns the setting of each buffer that the shard has.
+async fn settings(shard: &Shard) -> Result<BTreeMap<String, Mode>, Error> {
+    if !shard.setup.has_settings {
+        return Ok(BTreeMap::new());
+    }
+    let found = shard.read("SELECT highwater.settings()").await?.pop();
+    Ok(Option::flatten(found).unwrap_or_default())
+}
+
+/// The setting that a buffer should have.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Setting {
+    Present(Mode),
+    /// Only the record has it.
+    Lost(Mode),
+}
+
+/// Returns the setting of each buffer that the shard has or should have.
+pub(crate) async fn read_modes(
+    shard: &Shard,
+    records: &Records,
+) -> Result<BTreeMap<String, Setting>, Error> {
+    let recorded = records
+        .sequences
+        .values()
+        .filter(|it| it.mode != Some(Mode::Native));
+    let recorded = recorded.filter_map(|it| Some((it.name.clone(), Setting::Lost(it.mode?))));
+    let present = settings(shard).await?.into_iter();
+    let present = present.map(|(name, mode)| (name, Setting::Present(mode)));
+    Ok(recorded.chain(present).collect())
+}
+
+/// Returns the buffers by the names of their sequences. One that cannot be read has no ids.
+pub(crate) async fn read(
+    shard: &Shard,
+    modes: BTreeMap<String, Setting>,
+    installation: &Installation,
+) -> Result<BTreeMap<String, Buffer>, Error> {
+    let mut buffers = BTreeMap::new();
+    for (name, setting) in modes {
+        let (Setting::Present(mode) | Setting::Lost(mode)) = setting;
+        let has_registers = !installation.damaged_buffers.contains(&name);
+        let buffer = Buffer {
+            sequence: name.clone(),
+            mode,
+            ids_left: 0,
+            seconds_left: Some(0),
+            increment: installation.increments.get(&name).copied().unwrap_or(0),
+            has_leased: false,
+            is_intact: has_registers && matches!(setting, Setting::Present(_)),
+        };
+        buffers.insert(name, buffer);
+    }
+    if !installation.damaged.is_empty() {
+        return Ok(buffers);
+    }
+
+    let mut intact: Vec<_> = buffers.values_mut().filter(|it| it.is_intact).collect();
+    for batch in intact.chunks_mut(BATCH) {
+        let query = format!(
+            "SELECT json_build_array(ids_left, seconds_left::numeric, is_own AND highest_id >= 0)
+             FROM unnest({}) WITH ORDINALITY AS names (name, position),
+                 highwater.reserves(name), highwater.read_buffer(name) ORDER BY position",
+            array(batch.iter().map(|it| &it.sequence))
+        );
+        let states = match shard.read(&query).await {
+            // The check of the roles reports the missing privilege.
+            Err(error) if error.has_state(&[SqlState::INSUFFICIENT_PRIVILEGE]) => break,
+            states => states?,
+        };
+        for (buffer, state) in batch.iter_mut().zip(states) {
+            (buffer.ids_left, buffer.seconds_left, buffer.has_leased) = state;
+        }
+    }
+    Ok(buffers)
+}
+
+/// Returns the first and the last unused id of a buffer's current range, and of its spare range.
+pub(crate) async fn unused_ids(shard: &Shard, name: &str) -> Result<Vec<[u64; 2]>, Error> {
+    let name = literal(name);
+    let query = format!(
+        "SELECT NULL FROM highwater.lock_buffer({name});
+         SELECT json_build_array(last_id - (ids - 1) * increment, last_id)
+         FROM highwater.read_buffer({name}), LATERAL (
+             VALUES (latest_id + current_ids * increment, current_ids), (highest_id, spare_ids)
+         ) AS ranges (last_id, ids) WHERE is_own AND ids > 0"
+    );
+    let rows: Vec<Option<[u64; 2]>> = shard.read(&query).await?;
+    Ok(rows.into_iter().flatten().collect())
+}
+
+/// Returns the statement that creates, changes or repairs these buffers, given their increments.
+pub(crate) fn set_statement(changes: &[(&SequenceName, u64, Mode)]) -> String {
+    let increments = changes
+        .iter()
+        .map(|(name, increment, _)| (name.as_str(), increment));
+    let modes = changes.iter().map(|(name, _, mode)| (name.as_str(), mode));
+    format!(
+        "SELECT highwater.set_buffers({}, {})",
+        literal(serde_json::json!(increments.collect::<BTreeMap<_, _>>())),
+        literal(serde_json::json!(modes.collect::<BTreeMap<_, _>>()))
+    )
+}
+
+/// Returns the statement that sets the smallest reserve of each sequence, given its number of ids.
+pub(crate) fn floors_statement<'a>(
+    sequences: impl Iterator<Item = (&'a SequenceName, u64)>,
+) -> String {
+    let floors =
+        sequences.map(|(name, ids)| (name.as_str(), (ids >= WIDE_IDS).then_some(WIDE_FLOOR)));
+    let floors = literal(serde_json::json!(floors.collect::<BTreeMap<_, _>>()));
+    format!("SELECT highwater.set_floors({floors})")
+}
+
+pub(crate) async fn discard_one(shard: &Shard, name: &str) -> Result<(), Error> {
+    let call = format!("CALL highwater.discard({})", literal(name));
+    shard.execute(&call, End::Commit).await
+}
+
+/// Drops the unused ids of these sequences, or of all if there are none. Returns the number of
+/// buffers.
+pub(crate) async fn discard(shards: &[Shard], only: &[SequenceName]) -> Result<usize, Error> {
+    let names = async |shard| Ok(Vec::from_iter(settings(shard).await?.into_keys()));
+    let mut found = each(shards, names).await?;
+    for name in only {
+        if !found.iter().flatten().any(|it| it == name.as_str()) {
+            let what = format!("no listed shard has a buffer for the sequence {name}");
+            let hint = "`highwater postgres check --json` lists the buffers";
+            return Err(Finding::new(what, hint).into());
+        }
+    }
+    for names in &mut found {
+        names.retain(|name| only.is_empty() || only.iter().any(|it| it.as_str() == name));
+    }
+    each(shards.iter().zip(&found), async |(shard, names)| {
+        for name in names {
+            discard_one(shard, name).await?;
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(found.iter().map(Vec::len).sum())
+}

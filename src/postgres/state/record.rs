@@ -1,0 +1,242 @@
+//! The records that `convert` keeps in a shard. They hold what the catalog cannot show: the state
+//! that the shard should have, and the settings with which a lost sequence is created again.
+//!
+//! Each record is a function that returns its JSON. Unlike a table, a function is in no publication
+//! and in every schema dump, and a data-only restore cannot replace it. The command reads the JSON
+//! from the catalog, so it needs no privilege and no other routine.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use highwater_common::sequence::TimeLayout;
+use serde::{Deserialize, Serialize};
+
+use crate::postgres::sql::literal;
+use crate::postgres::state::buffer::Mode;
+use crate::postgres::state::database::{DatabaseNames, Setup};
+use crate::postgres::state::keys::{Key, KeyPath, LocalSequence};
+
+/// The shared sequence and the setting of each recorded key.
+pub(crate) type ExpectedKeys = BTreeMap<KeyPath, (String, Option<Mode>)>;
+
+/// All records of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct Records {
+    /// `None` if only release 0.7.0 or the scripts have converted the shard.
+    pub(crate) shard: Option<ShardRecord>,
+    pub(crate) sequences: BTreeMap<String, SequenceRecord>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Record {
+    Shard(ShardRecord),
+    Sequence(SequenceRecord),
+}
+
+/// The record of the shard itself.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ShardRecord {
+    /// The name under which the other shards record this one.
+    pub(crate) id: String,
+    /// The address of each other shard that `convert` has listed with this one, by its id.
+    pub(crate) peers: BTreeMap<String, String>,
+    /// The start of the names of new sequences.
+    pub(crate) prefix: String,
+    /// The release of Highwater that has installed the routines.
+    pub(crate) release: String,
+    /// The major release of PostgreSQL that has computed their digests.
+    pub(crate) postgres_release: u32,
+    /// The digest of each routine, by its signature.
+    pub(crate) routines: BTreeMap<String, String>,
+    /// Whether `convert` has created the extension, which `uninstall` then drops.
+    pub(crate) has_created_dblink: bool,
+}
+
+/// The record of one shared sequence on one shard.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SequenceRecord {
+    pub(crate) name: String,
+    /// The id of the cluster that has granted the ids in its buffer.
+    pub(crate) cluster: Option<String>,
+    pub(crate) settings: Option<SharedSettings>,
+    pub(crate) mode: Option<Mode>,
+    /// The size of a native range, if the operator has chosen it.
+    pub(crate) range_size: Option<u64>,
+    /// The keys whose defaults take their ids from it.
+    pub(crate) keys: BTreeSet<KeyPath>,
+    /// The local sequences that it replaces or has replaced.
+    pub(crate) locals: Vec<LocalRecord>,
+    /// The bounds of the ids that its sequences could use earlier. A clone of its disk may still have them.
+    pub(crate) former_ranges: Vec<[u64; 2]>,
+}
+
+/// The settings of a sequence in the cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SharedSettings {
+    pub(crate) start: u64,
+    pub(crate) increment: u64,
+    pub(crate) max_value: u64,
+    pub(crate) max_lease: u64,
+    pub(crate) cache: u64,
+    pub(crate) time: Option<TimeLayout>,
+}
+
+/// A local sequence as it was before the conversion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LocalRecord {
+    pub(crate) original: LocalSequence,
+    /// The maximum that `convert` has given it.
+    pub(crate) cap: Option<u64>,
+    /// Its ids, if it is native.
+    pub(crate) range: Option<NativeRange>,
+    pub(crate) keys: BTreeSet<KeyPath>,
+    /// The numbers of their tables, which a rename keeps and a restore does not.
+    #[serde(default)]
+    pub(crate) relation_oids: BTreeSet<u32>,
+    /// The key that it belongs to.
+    pub(crate) owner: Option<KeyPath>,
+}
+
+/// The part of a shared sequence that one native sequence has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NativeRange {
+    /// The bounds and the increment of the native sequence.
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    pub(crate) increment: u64,
+    /// The size that was requested.
+    pub(crate) size: u64,
+    /// The shared sequence's mark at the end of the range.
+    pub(crate) mark: u64,
+    pub(crate) owner: DatabaseNames,
+}
+
+impl LocalRecord {
+    pub(crate) fn new(
+        original: LocalSequence,
+        keys: &[&Key],
+        cap: Option<u64>,
+        range: Option<NativeRange>,
+    ) -> Self {
+        let owner = keys.iter().find(|key| key.owns_sequence);
+        Self {
+            original,
+            cap,
+            range,
+            keys: keys.iter().map(|key| key.owned_path()).collect(),
+            relation_oids: keys.iter().map(|key| key.relation_oid).collect(),
+            owner: owner.map(|key| key.owned_path()),
+        }
+    }
+}
+
+impl NativeRange {
+    /// Returns whether a sequence has the bounds and the increment of the range.
+    pub(crate) fn confines(&self, sequence: &LocalSequence) -> bool {
+        let found = [sequence.min_value, sequence.max_value, sequence.increment];
+        found.map(|it| u64::try_from(it).ok()) == [self.first, self.last, self.increment].map(Some)
+    }
+
+    /// Returns whether the key is in the table that had the range.
+    pub(crate) fn is_anchored_at(&self, key: &Key) -> bool {
+        self.owner.has_relation(key.relation_oid)
+    }
+
+    pub(crate) const fn bounds(&self) -> [u64; 2] {
+        [self.first, self.last]
+    }
+
+    /// Returns whether this database has received the range, and not one that it is a copy of.
+    pub(crate) fn belongs_to(&self, setup: &Setup, keys: &[&Key]) -> bool {
+        keys.iter()
+            .any(|key| self.owner.matches(&setup.names(key.relation_oid)))
+    }
+}
+
+impl Records {
+    pub(crate) fn new(found: Vec<Record>) -> Self {
+        let mut records = Self::default();
+        for record in found {
+            match record {
+                Record::Shard(record) => records.shard = Some(record),
+                Record::Sequence(record) => {
+                    records.sequences.insert(record.name.clone(), record);
+                }
+            }
+        }
+        records
+    }
+
+    /// Returns the keys that these records list.
+    pub(crate) fn expected_keys<'a>(records: impl IntoIterator<Item = &'a Self>) -> ExpectedKeys {
+        let mut expected = ExpectedKeys::new();
+        for record in records
+            .into_iter()
+            .flat_map(|records| records.sequences.values())
+        {
+            let keys = record.keys.iter().cloned();
+            expected.extend(keys.map(|path| (path, (record.name.clone(), record.mode))));
+        }
+        expected
+    }
+
+    /// Returns whether a sequence has the bounds of a recorded range.
+    pub(crate) fn has_range(&self, sequence: &LocalSequence) -> bool {
+        let locals = self.sequences.values().flat_map(|record| &record.locals);
+        locals
+            .filter_map(|it| it.range.as_ref())
+            .any(|range| range.confines(sequence))
+    }
+
+    /// Returns a sequence as it was before its cap, if it still has that cap.
+    pub(crate) fn before_cap(&self, sequence: &LocalSequence) -> Option<&LocalSequence> {
+        let cap = u64::try_from(sequence.max_value).ok()?;
+        let locals = self.sequences.values().flat_map(|record| &record.locals);
+        let capped = locals.filter(|it| it.cap == Some(cap));
+        let mut originals = capped.map(|it| &it.original);
+        // A restore changes the number of a sequence, and a migration may change its name.
+        let by_name = originals
+            .clone()
+            .find(|it| it.relation == sequence.relation);
+        let original = by_name.or_else(|| originals.find(|it| it.oid == sequence.oid))?;
+        (original.max_value > sequence.max_value).then_some(original)
+    }
+}
+
+impl ShardRecord {
+    /// Returns the statement that stores the record.
+    pub(crate) fn statement(&self) -> String {
+        statement("shard", &Record::Shard(self.clone()))
+    }
+}
+
+impl SequenceRecord {
+    /// Returns the statement that stores the record.
+    pub(crate) fn statement(&self) -> String {
+        // A sequence's name can be longer than an identifier.
+        let hash = blake3::hash(self.name.as_bytes()).to_string();
+        statement(&format!("{hash:.16}"), &Record::Sequence(self.clone()))
+    }
+
+    /// Adds the record of a local sequence, or replaces the earlier one.
+    pub(crate) fn put(&mut self, local: LocalRecord) {
+        self.locals
+            .retain(|it| it.original.relation != local.original.relation);
+        self.locals.push(local);
+    }
+}
+
+fn statement(subject: &str, record: &Record) -> String {
+    // A dollar sign can only be in a string, where it must not end the quotes.
+    let json = serde_json::json!(record)
+        .to_string()
+        .replace('$', r"\u0024");
+    let body = literal(format!("SELECT $record${json}$record$::pg_catalog.json"));
+    format!(
+        "CREATE OR REPLACE FUNCTION highwater.record_of_{subject}() RETURNS json
+         LANGUAGE sql AS {body};
+         CALL highwater.adopt('highwater.record_of_{subject}()')"
+    )
+}
