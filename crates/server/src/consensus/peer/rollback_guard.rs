@@ -48,7 +48,7 @@ pub(crate) struct RollbackGuard {
 struct PeerState {
     incarnation: Incarnation,
     /// The process that this node dialed most recently.
-    process: Option<u64>,
+    process: u64,
     /// The highest acknowledged vote, and the last entry that was acknowledged under that vote.
     promised: DurablePosition,
     /// The loss that was logged last. The leader keeps retrying, and finds the same loss each time.
@@ -76,14 +76,11 @@ impl RollbackGuard {
         peer: PeerIdentity,
         boot_info: BootInfo,
     ) -> Result<(), PeerRefusal> {
+        let mut all = self.lock();
         // Without a record, a rolled-back node looks like a lagging one.
-        let Some(state) = self.lock().get(&peer.node).copied() else {
+        let Some(state) = peer_state(&mut all, peer) else {
             return Ok(());
         };
-        // The record is about another data directory. The handshake checks incarnations.
-        if state.incarnation != peer.incarnation {
-            return Ok(());
-        }
         state.check_process(peer.node, boot_info)
     }
 
@@ -94,19 +91,32 @@ impl RollbackGuard {
         boot_info: BootInfo,
     ) -> Result<(), PeerRefusal> {
         let mut all = self.lock();
-        let state = peer_state(&mut all, peer);
-        state.check_process(peer.node, boot_info)?;
-        state.process = Some(boot_info.process);
+        let mut state = PeerState {
+            incarnation: peer.incarnation,
+            process: boot_info.process,
+            promised: DurablePosition::default(),
+            logged_loss: None,
+        };
+        if let Some(known) = peer_state(&mut all, peer) {
+            known.check_process(peer.node, boot_info)?;
+            state = PeerState {
+                process: boot_info.process,
+                ..*known
+            };
+        }
         // Record only the vote. The last entry may never have been acknowledged to a leader, and
         // may still be truncated.
         state.raise_vote(boot_info.position.vote);
+        all.insert(peer.node, state);
         Ok(())
     }
 
     /// Records that the peer granted a vote.
     pub(super) fn record_vote(&self, peer: PeerIdentity, vote: Vote) {
         let leadership = LeadershipFormat::from(*vote.leader_id());
-        peer_state(&mut self.lock(), peer).raise_vote(Some(leadership));
+        if let Some(state) = peer_state(&mut self.lock(), peer) {
+            state.raise_vote(Some(leadership));
+        }
     }
 
     /// Records the peer's reply to an append sent under `vote`.
@@ -122,7 +132,11 @@ impl RollbackGuard {
     ) -> StreamItem {
         let leadership = LeadershipFormat::from(*vote.leader_id());
         let mut all = self.lock();
-        let state = peer_state(&mut all, peer);
+        // A reply can follow the peer's removal. A new record would lack the process that sent it, and
+        // would then take that process for a rolled-back one.
+        let Some(state) = peer_state(&mut all, peer) else {
+            return result;
+        };
         match &result {
             // The peer has made the vote durable, and its log up to `matching`.
             Ok(Ok(Some(matching))) => {
@@ -150,19 +164,11 @@ impl RollbackGuard {
     }
 }
 
-/// Returns the peer's state. A new incarnation starts with no acknowledgments.
-fn peer_state(all: &mut BTreeMap<NodeId, PeerState>, peer: PeerIdentity) -> &mut PeerState {
-    let empty = PeerState {
-        incarnation: peer.incarnation,
-        process: None,
-        promised: DurablePosition::default(),
-        logged_loss: None,
-    };
-    let state = all.entry(peer.node).or_insert(empty);
-    if state.incarnation != peer.incarnation {
-        *state = empty;
-    }
-    state
+/// Returns the record of the peer's data directory, which exists once this node has dialed it.
+fn peer_state(all: &mut BTreeMap<NodeId, PeerState>, peer: PeerIdentity) -> Option<&mut PeerState> {
+    // A record can be about another data directory. The handshake checks incarnations.
+    all.get_mut(&peer.node)
+        .filter(|state| state.incarnation == peer.incarnation)
 }
 
 impl PeerState {
@@ -173,7 +179,7 @@ impl PeerState {
     fn check_process(&self, node: NodeId, boot_info: BootInfo) -> Result<(), PeerRefusal> {
         // This process has passed the check, and its acknowledgments have since moved past its
         // position at startup.
-        if self.process == Some(boot_info.process) {
+        if self.process == boot_info.process {
             return Ok(());
         }
         #[cfg(test)]
@@ -294,9 +300,37 @@ mod tests {
         }
     }
 
+    /// Returns a guard that has dialed an empty node 2.
+    fn connected() -> RollbackGuard {
+        let rollback_guard = RollbackGuard::default();
+        let boot_info = BootInfo {
+            process: 0,
+            position: DurablePosition::default(),
+        };
+        rollback_guard
+            .register_process(node_2(), boot_info)
+            .unwrap();
+        rollback_guard
+    }
+
+    #[test]
+    fn reply_after_the_removal_of_a_peer_does_not_make_it_look_rolled_back() {
+        let rollback_guard = connected();
+        let running = booted_at(1, vote(1, 1), log_id(1, 1, 3));
+        rollback_guard.register_process(node_2(), running).unwrap();
+
+        rollback_guard.retain(|_| false);
+        rollback_guard
+            .check_append_result(node_2(), vote(1, 1), matching(7))
+            .unwrap()
+            .unwrap();
+
+        rollback_guard.check_process(node_2(), running).unwrap();
+    }
+
     #[test]
     fn peer_that_lost_acknowledged_entries_is_unreachable_but_lagging_peer_is_not() {
-        let rollback_guard = RollbackGuard::default();
+        let rollback_guard = connected();
         let check =
             |result: StreamItem| rollback_guard.check_append_result(node_2(), vote(1, 1), result);
 
@@ -319,7 +353,7 @@ mod tests {
 
     #[test]
     fn acknowledged_entries_may_be_truncated_under_a_newer_vote() {
-        let rollback_guard = RollbackGuard::default();
+        let rollback_guard = connected();
         assert!(
             rollback_guard
                 .check_append_result(node_2(), vote(1, 1), matching(7))
@@ -333,7 +367,7 @@ mod tests {
 
     #[test]
     fn restart_without_acknowledged_entries_is_rejected() {
-        let rollback_guard = RollbackGuard::default();
+        let rollback_guard = connected();
         let register_process = |boot_info| rollback_guard.register_process(node_2(), boot_info);
         register_process(booted_at(1, vote(1, 1), log_id(1, 1, 3))).unwrap();
         assert!(
@@ -356,7 +390,7 @@ mod tests {
 
     #[test]
     fn restart_with_an_older_vote_is_rejected() {
-        let rollback_guard = RollbackGuard::default();
+        let rollback_guard = connected();
         let register_process = |boot_info| rollback_guard.register_process(node_2(), boot_info);
         rollback_guard.record_vote(node_2(), vote(4, 3));
 
@@ -366,7 +400,7 @@ mod tests {
 
     #[test]
     fn restart_with_a_shorter_log_is_accepted_under_a_newer_vote() {
-        let rollback_guard = RollbackGuard::default();
+        let rollback_guard = connected();
         assert!(
             rollback_guard
                 .check_append_result(node_2(), vote(1, 1), matching(7))
@@ -384,7 +418,7 @@ mod tests {
 
     #[test]
     fn unacknowledged_entries_may_be_truncated_between_restarts() {
-        let rollback_guard = RollbackGuard::default();
+        let rollback_guard = connected();
         rollback_guard
             .register_process(node_2(), booted_at(1, vote(2, 3), log_id(1, 1, 9)))
             .unwrap();
@@ -396,7 +430,7 @@ mod tests {
 
     #[test]
     fn process_that_only_dialed_this_node_leaves_no_record() {
-        let rollback_guard = RollbackGuard::default();
+        let rollback_guard = connected();
         let member = booted_at(1, vote(1, 1), log_id(1, 1, 3));
         rollback_guard.register_process(node_2(), member).unwrap();
         rollback_guard.record_vote(node_2(), vote(2, 1));
@@ -411,7 +445,7 @@ mod tests {
 
     #[test]
     fn new_incarnation_starts_without_acknowledgments() {
-        let rollback_guard = RollbackGuard::default();
+        let rollback_guard = connected();
         assert!(
             rollback_guard
                 .check_append_result(node_2(), vote(9, 1), matching(7))
