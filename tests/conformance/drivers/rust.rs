@@ -1,6 +1,6 @@
 //! The conformance driver of the Rust client. It is part of the `system` test binary.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
 use std::{io, process, thread};
@@ -60,7 +60,7 @@ pub(super) fn serve() {
     let client = builder.build().unwrap();
     let (max_age_ms, reserve_ms) = (open.max_age_ms, open.reserve_ms);
     let handle = open_handle(&client, &open.sequence, max_age_ms, reserve_ms);
-    let mut others: HashMap<String, Sequence> = HashMap::new();
+    let mut others: BTreeMap<String, Sequence> = BTreeMap::new();
     // The worker thread drives the client's connections between requests.
     let mut runtime = Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
