@@ -21,7 +21,7 @@ PYTHON_PACKAGE = ROOT / "clients/python/highwater"
 QUICK_JVM = "-XX:TieredStopAtLevel=1"
 
 # The JVM's cache would hide the name server's faults for 30 s, and its recovery for 10 s.
-NO_DNS_CACHE = ["-Dsun.net.inetaddr.ttl=0", "-Dsun.net.inetaddr.negative.ttl=0"]
+NO_DNS_CACHE = "networkaddress.cache.ttl=0\nnetworkaddress.cache.negative.ttl=0\n"
 
 
 class OutageWords(NamedTuple):
@@ -61,7 +61,9 @@ def go(directory):
 def java(directory):
     sources = [file for file in (ROOT / "clients/java/src/main/java").rglob("*.java") if file.stem != "module-info"]
     subprocess.run(["javac", f"-J{QUICK_JVM}", "-d", directory, DRIVERS / "Driver.java", *sources], check=True)
-    return ["java", QUICK_JVM, *NO_DNS_CACHE, "-classpath", directory, "Driver"]
+    security = directory / "java.security"
+    security.write_text(NO_DNS_CACHE)
+    return ["java", QUICK_JVM, f"-Djava.security.properties={security}", "-classpath", directory, "Driver"]
 
 
 def rust(_directory):
