@@ -219,10 +219,32 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
         to: u64,
     ) -> Result<AdvancedBody, ClientError> {
+        let request = self.request(Method::POST, format!("/v1/sequences/{sequence}/advance"));
+        self.send_advance(request, sequence, to).await
+    }
+
+    /// Like [`Changes::advance`], for a caller that takes the ids above the previous mark. A pending
+    /// restore therefore skips nothing. A node before release 0.9.0 rejects the request.
+    #[doc(hidden)]
+    pub async fn grant_up_to(
+        self,
+        sequence: &SequenceName,
+        to: u64,
+    ) -> Result<AdvancedBody, ClientError> {
+        let request = self.request(Method::POST, format!("/v1/sequences/{sequence}/advance"));
+        self.send_advance(request.with_query("purpose", "grant"), sequence, to)
+            .await
+    }
+
+    async fn send_advance(
+        self,
+        mut request: Request,
+        sequence: &SequenceName,
+        to: u64,
+    ) -> Result<AdvancedBody, ClientError> {
         let body = AdvanceBody {
             to: Number::from(to),
         };
-        let mut request = self.request(Method::POST, format!("/v1/sequences/{sequence}/advance"));
         let began = Instant::now();
         if self.client.shared().check.is_due() {
             Box::pin(self.client.check_cluster(began + self.client.deadline)).await?;

@@ -71,7 +71,7 @@ pub(crate) use self::idempotency::Execution;
 pub(crate) use self::lease::{ChargedLease, GrantedLease, Leased};
 pub(crate) use self::positions::Positioned;
 pub(crate) use self::reads::{Consistency, ListQuery, Page, SequenceStatus};
-pub(crate) use self::sequences::{Advance, Advanced, Alter, Created, DryRun};
+pub(crate) use self::sequences::{Advance, AdvancePurpose, Advanced, Alter, Created, DryRun};
 pub(crate) use self::spellings::{Choice, Creation, KeyType, Row, Spellings};
 pub(crate) use self::tokens::TokenUses;
 pub(crate) use crate::consensus::{MemberChange, Stall};

@@ -79,6 +79,18 @@ pub(crate) struct Advance<'a> {
     pub(crate) to: u64,
     /// A dry run ignores the key, because repeating it is harmless.
     pub(crate) key: Option<&'a IdempotencyKey>,
+    pub(crate) purpose: AdvancePurpose,
+}
+
+/// The meaning of an advance, which matters while a restore is pending.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum AdvancePurpose {
+    /// The ids up to the target are in use. The old cluster may have granted more from there.
+    #[default]
+    Skip,
+    /// The caller takes the ids above the previous mark, as it would with a lease.
+    Grant,
 }
 
 /// The high-water mark before and after an advance.
@@ -170,7 +182,12 @@ impl Service {
     pub(crate) async fn advance(
         &self,
         context: RequestContext<'_>,
-        Advance { sequence, to, key }: Advance<'_>,
+        Advance {
+            sequence,
+            to,
+            key,
+            purpose,
+        }: Advance<'_>,
         dry_run: DryRun,
     ) -> Result<Advanced, ServiceError> {
         let command = match key {
@@ -181,7 +198,14 @@ impl Service {
             },
             _ => Command::Advance { sequence, to },
         };
-        match self.execute(context, command, dry_run).await? {
+        let outcome = match purpose {
+            AdvancePurpose::Skip => self.execute(context, command, dry_run).await?,
+            AdvancePurpose::Grant => {
+                self.authorize_change(context).await?;
+                self.execute_unadjusted(context, command, dry_run).await?
+            }
+        };
+        match outcome {
             Outcome::Advanced {
                 previous,
                 high,
@@ -345,6 +369,16 @@ impl Service {
     ) -> Result<Outcome, ServiceError> {
         self.authorize_change(context).await?;
         let command = self.prepare_redo(command, context).await?;
+        self.execute_unadjusted(context, command, dry_run).await
+    }
+
+    /// Submits or evaluates an authorized command, whether or not a restore is pending.
+    async fn execute_unadjusted(
+        &self,
+        context: RequestContext<'_>,
+        command: Command,
+        dry_run: DryRun,
+    ) -> Result<Outcome, ServiceError> {
         // An invalid layout must not raise the feature level, which would rule out a downgrade.
         if command.sets_layout() && self.consensus.tables().level() < command.required_level() {
             let table = self.table_for_write(context.deadline).await?;

@@ -6,7 +6,7 @@ use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
 use crate::frontend::net::Audience;
-use crate::service::{Advance, Advanced, Alter, DryRun, Permission, ServiceError};
+use crate::service::{Advance, AdvancePurpose, Advanced, Alter, DryRun, Permission, ServiceError};
 use crate::table::{Changes, Sequence};
 use crate::telemetry::audit::{Event, RequestRecord};
 
@@ -131,6 +131,7 @@ impl ClientSession {
             sequence: name.clone(),
             to,
             key: None,
+            purpose: AdvancePurpose::Skip,
         };
         let result = Box::pin(service.advance(context, advance, DryRun::No)).await;
         request.audited(&format!("advance {name} to={to}"), result)

@@ -19,10 +19,6 @@ use crate::table::{Sequence, Skip, Table};
 /// Test: `estimate_must_exceed_the_used_ids_and_two_leases`.
 const DEMAND_IDS_MAX: u64 = 100_000_000_000_000;
 
-/// The `max_lease` that `highwater postgres convert` gives each sequence, whatever its size.
-/// Test: `large_max_lease_raises_the_demand_unless_it_is_that_of_shards`.
-const SHARDS_MAX_LEASE: u32 = 100_000_000;
-
 /// The names whose estimate may be lower than what the old cluster granted after the backup.
 #[derive(Debug, Default, Serialize)]
 pub struct LowEstimates {
@@ -193,7 +189,7 @@ fn demand(settings: &Settings, high: Option<u64>) -> u64 {
     let distance = |ids: u64| ids.saturating_mul(settings.increment().get());
 
     // Even a sequence that has been idle can grant this much at any moment.
-    let two_leases = distance(u64::from(largest_lease(settings)).saturating_mul(2));
+    let two_leases = distance(u64::from(settings.max_lease().get()).saturating_mul(2));
     let two_windows = distance(settings.cache().saturating_mul(2));
     // The sequence may have used as many ids again since the backup.
     let before_start = settings.start().saturating_sub(1);
@@ -201,15 +197,6 @@ fn demand(settings: &Settings, high: Option<u64>) -> u64 {
 
     let demand = two_leases.max(two_windows).max(used);
     demand.min(distance(DEMAND_IDS_MAX))
-}
-
-/// Returns the size of the largest lease that is likely.
-fn largest_lease(settings: &Settings) -> u32 {
-    match settings.max_lease().get() {
-        // A shard never leases more than 0.01% of the remaining ids, which every estimate covers.
-        SHARDS_MAX_LEASE => Settings::MAX_LEASE_DEFAULT.get(),
-        max_lease => max_lease,
-    }
 }
 
 /// Returns the text before the first digit or, in a name without digits, up to the last colon.
@@ -261,13 +248,13 @@ mod tests {
     }
 
     #[test]
-    fn large_max_lease_raises_the_demand_unless_it_is_that_of_shards() {
+    fn every_large_max_lease_raises_the_demand() {
         let demand_with = |max_lease| {
             let settings = Settings::new(1, 1, i32::MAX as u64, RangeCount::constant(max_lease));
             demand(&settings.unwrap(), None)
         };
 
-        assert_eq!(demand_with(SHARDS_MAX_LEASE), 2_000_000);
+        assert_eq!(demand_with(100_000_000), 200_000_000);
         assert_eq!(demand_with(99_000_000), 198_000_000);
     }
 

@@ -15,7 +15,7 @@ use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{Name, NoBody, Timeout, WriteOptions, WriteRequest};
 use crate::frontend::http::headers::{DRY_RUN_HEADER, mark_replayed};
 use crate::frontend::http::json::Object;
-use crate::service::{Advance, Alter, DryRun};
+use crate::service::{Advance, AdvancePurpose, Alter, DryRun};
 use crate::table::Changes;
 
 #[derive(Debug, Deserialize)]
@@ -28,6 +28,23 @@ pub(crate) struct ChangeOptions {
 }
 
 impl WriteOptions for ChangeOptions {
+    fn timeout(&self) -> Timeout {
+        self.timeout
+    }
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AdvanceOptions {
+    #[serde(default)]
+    timeout: Timeout,
+    #[serde(default)]
+    dry_run: DryRun,
+    #[serde(default)]
+    purpose: AdvancePurpose,
+}
+
+impl WriteOptions for AdvanceOptions {
     fn timeout(&self) -> Timeout {
         self.timeout
     }
@@ -145,7 +162,7 @@ pub(crate) async fn retire(
 
 pub(crate) async fn advance(
     Name(name): Name,
-    write: WriteRequest<ChangeOptions, Option<Object<AdvanceBody>>>,
+    write: WriteRequest<AdvanceOptions, Option<Object<AdvanceBody>>>,
 ) -> Result<Response, ApiError> {
     // The target has no default, so the body is required.
     let missing = || ApiError::InvalidBody {
@@ -156,6 +173,7 @@ pub(crate) async fn advance(
         sequence: name.clone(),
         to: bounded(body.to, "to", ANY_VALUE)?,
         key: write.key.as_ref(),
+        purpose: write.options.purpose,
     };
     let service = &write.service;
     let dry_run = write.options.dry_run;
@@ -167,7 +185,7 @@ pub(crate) async fn advance(
         high: advanced.high.map(number),
         changed: advanced.previous != advanced.high,
     };
-    let response = write.respond(StatusCode::OK, body);
+    let response = respond(dry_run, StatusCode::OK, body);
     Ok(mark_replayed(response, advanced.execution))
 }
 

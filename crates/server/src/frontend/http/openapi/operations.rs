@@ -86,7 +86,7 @@ fn sequences() -> Vec<Operation> {
         Operation::new(POST, "/v1/sequences/{name}/advance", "advanceSequence")
             .summary("Raise a sequence's high-water mark")
             .details("Later leases get only higher ids. The mark never decreases.")
-            .options(&["timeout", "dry_run", "idempotency_key"])
+            .options(&["timeout", "dry_run", "purpose", "idempotency_key"])
             .request_body(RequestBody::Object(typed!(AdvanceBody)))
             .responses(200, ResponseBody::Json(typed!(AdvancedBody)))
             .errors(COMMIT_ERRORS)
