@@ -105,15 +105,15 @@ SELECT jsonb_build_object(
             THEN 'extension'
         WHEN concat(obj_description(sequence_id, 'pg_class'), obj_description(k.oid, 'pg_class')) ~* 'highwater: *local'
             THEN CASE WHEN sequence_id IS NULL THEN 'marked_table' ELSE 'marked' END
-        WHEN sequence_id IS NULL AND expression ~ '\w\(' THEN 'function'
-        WHEN sequence_id IS NULL THEN 'application'
-        WHEN k.relname IN ('__drizzle_migrations', 'adonis_schema', 'aerich', 'django_migrations', 'goose_db_version',
-            'knex_migrations', 'knex_migrations_lock', 'mikro_orm_migrations', 'pgmigrations', 'schema_migrations',
-            'schemaversions', 'south_migrationhistory', 'typeorm_migrations') THEN 'migrations'
+        WHEN k.relname IN ('__drizzle_migrations', 'adonis_schema', 'aerich', 'databasechangeloglock', 'django_migrations',
+            'flyway_schema_history', 'goose_db_version', 'knex_migrations', 'knex_migrations_lock', 'mikro_orm_migrations',
+            'pgmigrations', 'schema_migrations', 'schemaversions', 'south_migrationhistory', 'typeorm_migrations') THEN 'migrations'
         -- Laravel, TypeORM and db-migrate use a name that an application could use too.
         WHEN k.relname = 'migrations' AND ARRAY(
             SELECT a.attname::text FROM pg_attribute a WHERE attrelid = k.oid AND attnum > 0 AND NOT attisdropped ORDER BY 1
         ) IN ('{batch, id, migration}', '{id, name, timestamp}', '{id, name, run_on}') THEN 'migrations'
+        WHEN sequence_id IS NULL AND expression ~ '\w\(' THEN 'function'
+        WHEN sequence_id IS NULL THEN 'application'
         WHEN seqcycle OR seqincrement < 0 OR seqmax < 1 THEN 'unsupported'
         WHEN late_sequence IS NOT NULL THEN 'late_bound'
         WHEN source IS NULL THEN 'named'

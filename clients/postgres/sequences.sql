@@ -33,13 +33,15 @@ RETURN format('MINVALUE %1$s MAXVALUE %2$s START %1$s NO CYCLE', first_id, last_
 CREATE OR REPLACE FUNCTION highwater.type_for(type text, id bigint) RETURNS text
 RETURN CASE WHEN type = 'smallint' AND id <= 32767 OR type = 'integer' AND id <= 2147483647 THEN type ELSE 'bigint' END;
 
--- Moves a sequence into a new range. The statement also drops the values that sessions have cached.
+-- Moves a sequence into a new range. The statement also drops the values that sessions have cached. The first value
+-- counts as used, because an application may take last_value for an id that it has already seen.
 CREATE OR REPLACE FUNCTION highwater.set_range(source regclass, first_id bigint, last_id bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 BEGIN
     EXECUTE format('ALTER SEQUENCE %s AS %s %s RESTART', source,
         (SELECT highwater.type_for(seqtypid::regtype::text, last_id) FROM pg_sequence WHERE seqrelid = source),
         highwater.range_options(first_id, last_id));
+    PERFORM setval(source, first_id);
 END $$;
 
 -- Replaces the privileges on a new sequence with the recorded ones, and adds those of the roles that have started
@@ -115,6 +117,7 @@ BEGIN
         EXECUTE format('ALTER TABLE %s %s ALTER %I DROP DEFAULT', CASE WHEN owning.relkind <> 'p' THEN 'ONLY' END, owning.relation, owning.attname);
         EXECUTE format('ALTER TABLE %s ALTER %I ADD GENERATED %s AS IDENTITY (SEQUENCE NAME %s %s)', owning.relation, owning.attname, kind, name, options);
     END IF;
+    PERFORM setval(name::regclass, first_id);
 
     FOR key IN SELECT k.relation::regclass, k."column", relkind, relispartition
         FROM jsonb_to_recordset(columns) AS k (relation text, "column" name) JOIN pg_class c ON c.oid = k.relation::regclass

@@ -23,8 +23,11 @@ use crate::postgres::shard::{End, Shard, Transaction, each};
 use crate::postgres::sql;
 use crate::postgres::state::buffer::{Buffer, Mode};
 use crate::postgres::state::installation::RELEASE;
-use crate::postgres::state::keys::Source;
+use crate::postgres::state::keys::{Key, Source};
 use crate::postgres::state::survey::Survey;
+
+/// The number of unchecked keys that a warning names.
+const NAMED_KEYS: usize = 200;
 
 /// The result of a check. It has failed if there are problems.
 #[derive(Debug, Serialize)]
@@ -33,6 +36,8 @@ pub(crate) struct Report {
     pub(crate) shards: Vec<ShardReport>,
     pub(crate) problems: Vec<Finding>,
     pub(crate) warnings: Vec<Finding>,
+    /// The keys whose ids come from the application or from a function, and so may repeat.
+    pub(crate) unchecked_keys: BTreeSet<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -87,6 +92,9 @@ pub(crate) async fn run(
     ]
     .concat();
     let mut warnings = comparison.warnings;
+    let keys = surveys.iter().flat_map(|survey| &survey.keys);
+    let unchecked = keys.filter(|key| selection.includes(key) && is_unchecked(key));
+    warnings.extend(keys_without_default(unchecked.clone()));
     warnings.extend(split_tables(surveys, selection));
     warnings.extend(comparison.peers.unrecorded(surveys));
     warnings.extend(comparison.sequences.iter().filter_map(mixed_settings));
@@ -118,7 +126,40 @@ pub(crate) async fn run(
         shards: surveys.iter().map(ShardReport::of).collect(),
         problems: Finding::merge(problems),
         warnings: Finding::merge(warnings),
+        unchecked_keys: unchecked.map(ToString::to_string).collect(),
     })
+}
+
+/// Returns whether a key takes its ids from no sequence and from no other table.
+fn is_unchecked(key: &Key) -> bool {
+    match key.source {
+        Source::Application => !key.is_reference,
+        Source::Function => true,
+        _ => false,
+    }
+}
+
+/// Returns a warning that names the unchecked keys without a default.
+fn keys_without_default<'a>(unchecked: impl Iterator<Item = &'a Key>) -> Option<Finding> {
+    let mut keys = unchecked
+        .filter(|key| key.source == Source::Application)
+        .peekable();
+    let example = &keys.peek().copied()?.relation;
+    let names = Vec::from_iter(keys.map(ToString::to_string).collect::<BTreeSet<_>>());
+    let (named, others) = names.split_at(names.len().min(NAMED_KEYS));
+    let mut list = named.join(", ");
+    if !others.is_empty() {
+        list = format!("{list} and {} more, which --json lists", others.len());
+    }
+    Some(Finding::new(
+        format!(
+            "the application chooses the ids of these keys, so they may repeat across shards: {list}"
+        ),
+        format!(
+            "if a key's ids are unique, add --skip for its table; if they may repeat, mark the table as in \
+             COMMENT ON TABLE {example} IS 'highwater: local';"
+        ),
+    ))
 }
 
 /// Returns the weaknesses of a shard that neither repeat an id nor fail an insert now.

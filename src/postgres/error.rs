@@ -115,8 +115,11 @@ impl Finding {
             let position = *positions.entry(text).or_insert(merged.len());
             match merged.get_mut(position) {
                 Some(same) => {
-                    same.shards.extend(finding.shards);
-                    same.shards.dedup();
+                    for shard in finding.shards {
+                        if !same.shards.contains(&shard) {
+                            same.shards.push(shard);
+                        }
+                    }
                 }
                 None => merged.push(finding),
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequence_uses.sql");
 pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");
 pub(super) const CONSTRAINTS: &str = include_str!("../../clients/postgres/constraints.sql");
+pub(super) const COLUMNS: &str = include_str!("../../clients/postgres/columns.sql");
 pub(super) const DEPENDENTS: &str = include_str!("../../clients/postgres/dependents.sql");
 pub(super) const REGISTERS: &str = include_str!("../../clients/postgres/registers.sql");
 pub(super) const HELD_ID: &str = include_str!("../../clients/postgres/held_id.sql");

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::postgres::decide::range_size::WIDE_RANGE_IDS;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::shard::{End, Shard, each};
 use crate::postgres::sql;
@@ -54,6 +55,24 @@ fn unfinished_keys(survey: &Survey) -> Vec<Finding> {
         _ => None,
     });
     unfinished.map(|what| Finding::new(what, hint)).collect()
+}
+
+/// Returns a warning for each shard with a range that inserts may use up, because nothing will renew it.
+pub(crate) fn narrow_ranges(surveys: &[Survey]) -> Vec<Finding> {
+    let warning = |survey: &Survey| {
+        let ranges = survey
+            .native_keys()
+            .map(|(key, (_, range))| (range.size, key));
+        let narrow = ranges.filter(|(size, _)| *size < WIDE_RANGE_IDS);
+        let (size, key) = narrow.min_by_key(|(size, _)| *size)?;
+        let what = format!(
+            "nothing will renew the ranges, and the smallest, that of {key}, has only {size} ids"
+        );
+        let hint = "inserts fail at the end of a range, so first run `convert` with --table and a larger --range, \
+            or monitor the ranges; see docs/reference/shards.md#uninstall";
+        Some(Finding::new(what, hint).on(&survey.shard))
+    };
+    Finding::merge(surveys.iter().filter_map(warning).collect())
 }
 
 /// Uninstalls each shard. Returns the names of the tokens that they had.

@@ -144,18 +144,8 @@ async fn convert_all(
             tables.take_as_each_role(shard, name.as_str()).await
         })
         .await?;
-        if decision.is_native() {
-            // Concurrent advances to the same mark would leave all but one shard without a range.
-            for (shard, part) in conversion.parts() {
-                conversion
-                    .switch(shard, part, &decision, End::Commit)
-                    .await?;
-            }
-        } else if options.last_step == LastStep::Switch {
-            each(conversion.parts(), async |(shard, part)| {
-                conversion.switch(shard, part, &decision, End::Commit).await
-            })
-            .await?;
+        if decision.is_native() || options.last_step == LastStep::Switch {
+            conversion.switch_all(&decision).await?;
         }
     }
     Ok(first_ids)
@@ -179,7 +169,7 @@ async fn rehearse(
             .switch(shard, part, conversion.planned(), End::Rollback)
             .await
         {
-            Ok(()) => {}
+            Ok(_) => {}
             Err(error) if error.is_dependency() => {
                 let hint = "remove that dependency, or add --skip for its table";
                 problems.push(Finding::new(error.to_string(), hint));

@@ -3,13 +3,15 @@
 //! A range can have more ids than a lease, so it comes from an advance. The cluster applies an advance
 //! as one log entry, and returns the mark that it had before. No grant is above that mark, and every
 //! later grant is above the new one, so the ids in between belong to this caller alone. An idempotency
-//! key makes a retry return the same marks.
+//! key makes a retry return the same marks. Like a lease, this advance skips nothing while a restore is
+//! pending.
 //!
 //! A sequence enters its range in the same transaction as its record. If the command is interrupted
 //! before that, the range stays unused.
 
 use highwater_client::{Client, Consistency, Run};
 use highwater_common::sequence::SequenceName;
+use highwater_common::wire::{AdvancedBody, ProblemCode};
 use serde_json::json;
 
 use crate::import::existing::value;
@@ -19,6 +21,7 @@ use crate::postgres::decide::ranges::{self, Ranges};
 use crate::postgres::decide::restoration::Restoration;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::Options;
+use crate::postgres::read::sequences::has_code;
 use crate::postgres::shard::locks::Ddl;
 use crate::postgres::shard::{End, Shard};
 use crate::postgres::sql::literal;
@@ -43,31 +46,29 @@ pub(super) struct Assignment<'a> {
 }
 
 impl Assignment<'_> {
-    /// Gives a range to each sequence that needs one. `record` is the shard's present record.
-    pub(super) async fn run(&self, mut record: SequenceRecord) -> Result<(), Error> {
-        let shard = self.shard;
+    /// Gives a range to each sequence that needs one. Takes the shard's record, and returns the new one.
+    pub(super) async fn run(&self, mut record: SequenceRecord) -> Result<SequenceRecord, Error> {
         for local in &self.part.locals {
-            let has_defect = self
-                .ranges
-                .defects
-                .contains_key(&(shard.id, local.sequence.oid));
-            if local.range.is_none() || has_defect {
-                self.move_sequence(local, &mut record).await?;
+            if let Some(&size) = self.ranges.sizes.moved.get(&self.part.id_of(local)) {
+                self.move_sequence(local, size, &mut record).await?;
             }
         }
         for restoration in self.part.restorations() {
             self.restore(&restoration, &mut record).await?;
         }
-        Ok(())
+        Ok(record)
     }
 
     async fn move_sequence(
         &self,
         local: &Local<'_>,
+        size: u64,
         record: &mut SequenceRecord,
     ) -> Result<(), Error> {
         let sequence = local.sequence;
-        let range = self.take_range(sequence, &local.keys).await?;
+        let mut range = self.take_range(sequence, &local.keys, size).await?;
+        range.sequence_oid = Some(sequence.oid);
+        range.chosen_size = range.chosen_size.or(self.part.chosen_size(local));
         let call = format!(
             "SELECT highwater.set_range({}, {}, {})",
             literal(&sequence.relation),
@@ -106,7 +107,9 @@ impl Assignment<'_> {
     ) -> Result<(), Error> {
         let Restoration { keys, .. } = restoration;
         let sequence = restoration.sequence(self.shard, self.decision).await?;
-        let range = self.take_range(&sequence, keys).await?;
+        let range = self
+            .take_range(&sequence, keys, self.ranges.sizes.restored)
+            .await?;
         let columns = keys
             .iter()
             .map(|key| json!({"relation": key.relation, "column": key.column}));
@@ -123,24 +126,36 @@ impl Assignment<'_> {
             range.last
         );
         record.locals.retain(|it| Some(it) != restoration.recorded);
-        record.put(LocalRecord::new(sequence, keys, None, Some(range)));
+        let mut local = LocalRecord::new(sequence, keys, None, Some(range));
+        record.put(local.clone());
         let ddl = Ddl {
             subject: keys.first().map_or("a table", |key| &key.relation),
             keys,
             statement: format!("{call}; {}", record.statement()),
             end: self.end,
         };
-        ddl.run(self.shard, self.options.lock_timeout).await
+        ddl.run(self.shard, self.options.lock_timeout).await?;
+
+        // The sequence has had no number until now. The shard's next record includes it.
+        if let (End::Commit, Some(range)) = (self.end, &mut local.range) {
+            let query = format!(
+                "SELECT {}::regclass::oid",
+                literal(&local.original.relation)
+            );
+            range.sequence_oid = self.shard.read(&query).await?.pop();
+            record.put(local);
+        }
+        Ok(())
     }
 
     async fn take_range(
         &self,
         sequence: &LocalSequence,
         keys: &[&Key],
+        size: u64,
     ) -> Result<NativeRange, Error> {
         let increment = sequence.increment.unsigned_abs();
         let shared_increment = self.decision.settings.increment;
-        let size = self.ranges.size;
         for _ in 0..ADVANCE_ATTEMPTS {
             let marks = self.advance(size).await?;
             let [previous, high] = marks;
@@ -158,6 +173,9 @@ impl Assignment<'_> {
                     increment,
                     size,
                     mark: high,
+                    sequence_oid: None,
+                    address: Some(self.shard.address.clone()),
+                    chosen_size: self.ranges.sizes.requested,
                     owner: self
                         .shard
                         .setup
@@ -185,14 +203,38 @@ impl Assignment<'_> {
             .status(self.name)
             .await?;
         let mark = found.high.map_or(0, value).max(below_first);
-        let to = mark.saturating_add(size).min(limits.max_value);
-        let advanced = self
-            .client
-            .changes(Run::Real)
-            .advance(self.name, to)
-            .await?;
-        // A local sequence can reach the ids below the first one. A pending restore skips beyond `to`.
-        let previous = advanced.previous.map_or(0, value).max(below_first);
+        let to = mark.saturating_add(size).min(self.ranges.sizes.max_id);
+        // A local sequence can reach the ids below the first one.
+        let previous = self
+            .grant_up_to(to)
+            .await?
+            .previous
+            .map_or(0, value)
+            .max(below_first);
         Ok([previous.min(to), to])
+    }
+
+    async fn grant_up_to(&self, to: u64) -> Result<AdvancedBody, Error> {
+        let changes = self.client.changes(Run::Real);
+        match changes.grant_up_to(self.name, to).await {
+            // An earlier release knows only the advance that a pending restore extends.
+            Err(error) if has_code(&error, ProblemCode::InvalidQuery) => {}
+            granted => return Ok(granted?),
+        }
+        if self
+            .client
+            .cluster_status()
+            .await?
+            .restore
+            .is_some_and(|restore| restore.pending)
+        {
+            return Err(Finding::new(
+                "a restore is pending, so nodes of an earlier release would skip ids after each range",
+                "upgrade the nodes; or create the missing sequences, run `highwater cluster finish-restore`, \
+                 and run the command again",
+            )
+            .into());
+        }
+        Ok(changes.advance(self.name, to).await?)
     }
 }

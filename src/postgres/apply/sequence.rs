@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
 use crate::postgres::apply::native::Assignment;
-use crate::postgres::decide::decision::{Change, Decision, PlannedSequence};
+use crate::postgres::decide::decision::{Change, Decision, PlannedSequence, granted_id};
 use crate::postgres::decide::group::Part;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::Options;
@@ -202,6 +202,7 @@ impl<'a> Conversion<'a> {
             name: self.sequence.group.name.to_string(),
             cluster: Some(self.cluster.to_owned()),
             settings: Some(decision.settings),
+            mark: decision.granted_id.max(part.recorded_mark()),
             mode: if decision.is_native() {
                 decision.mode()
             } else {
@@ -233,12 +234,12 @@ impl<'a> Conversion<'a> {
                 record.keys.extend(local.keys_with_default());
             }
             let cap = decision.limits.cap_of(part.shard().id, local.sequence);
-            record.put(LocalRecord::new(
-                original,
-                &local.keys,
-                cap,
-                local.range.cloned(),
-            ));
+            // A range with a defect must keep its record, so that an interrupted run leaves the defect.
+            let kept = decision
+                .ranges()
+                .and_then(|ranges| ranges.kept.get(&part.id_of(local)));
+            let range = kept.map(|kept| &kept.range).or(local.range).cloned();
+            record.put(LocalRecord::new(original, &local.keys, cap, range));
         }
         record
     }
@@ -295,14 +296,42 @@ impl<'a> Conversion<'a> {
         attempt().await
     }
 
-    /// Runs step 4 on a shard, and restores the defaults that are lost.
+    /// Runs step 4 on all shards. Each then records the new mark, so that a recovery covers the others'
+    /// ranges even if they are gone.
+    pub(super) async fn switch_all(&self, decision: &Decision) -> Result<(), Error> {
+        if !decision.is_native() {
+            each(self.parts(), async |(shard, part)| {
+                self.switch(shard, part, decision, End::Commit).await
+            })
+            .await?;
+            return Ok(());
+        }
+        // Concurrent advances to the same mark would leave all but one shard without a range.
+        let mut records = Vec::new();
+        for (shard, part) in self.parts() {
+            records.push((
+                shard,
+                self.switch(shard, part, decision, End::Commit).await?,
+            ));
+        }
+        let found = sequences::shared(&self.sequence.group, self.client).await?;
+        let mark = found.as_ref().and_then(granted_id);
+        each(records, async |(shard, mut record)| {
+            record.mark = record.mark.max(mark);
+            shard.execute(&record.statement(), End::Commit).await
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// Runs step 4 on a shard, and restores the defaults that are lost. Returns the shard's record.
     pub(super) async fn switch(
         &self,
         shard: &Shard,
         part: &Part<'_>,
         decision: &Decision,
         end: End,
-    ) -> Result<(), Error> {
+    ) -> Result<SequenceRecord, Error> {
         let name = literal(&self.sequence.group.name);
         let mut record = self.record(part, decision);
         for (key, sequence) in part.unbound_keys() {
@@ -349,7 +378,7 @@ impl<'a> Conversion<'a> {
             );
             self.alter(shard, &[key], statement, end).await?;
         }
-        Ok(())
+        Ok(record)
     }
 
     async fn alter(

@@ -21,9 +21,12 @@ use crate::postgres::error::Finding;
 use crate::postgres::state::buffer::Mode;
 use crate::postgres::state::record::SharedSettings;
 
-/// The `max_lease` of a new sequence. One lease fills a reserve, so this covers 15 minutes of 80,000
-/// inserts per second. It also shows that `convert` has created a sequence.
-pub(crate) const LARGEST_RESERVE: u64 = 100_000_000;
+/// The `max_lease` of a wide key. One lease fills a reserve, so this covers 15 minutes of 80,000 inserts
+/// per second.
+const LARGEST_RESERVE: u64 = 100_000_000;
+/// A narrow key's `max_lease` is this fraction of its ids. `restore` would otherwise warn that its
+/// advance of 10% may not cover 2 leases.
+const NARROW_LEASE_DIVISOR: u64 = 200;
 
 const WIDEN_HINT: &str = "widen its keys and sequences, or add --skip for its tables; see \
     docs/reference/shards.md#widen-a-key";
@@ -47,6 +50,8 @@ pub(crate) struct Decision {
     pub(crate) limits: Limits,
     pub(crate) settings: SharedSettings,
     pub(crate) change: Change,
+    /// The sequence's present mark, if that has reached its start.
+    pub(crate) granted_id: Option<u64>,
     /// The entry that creates or advances the sequence, if it needs either.
     pub(crate) import: Option<ImportBody>,
     /// The evidence that the cluster could grant an id again, if there is any.
@@ -151,6 +156,7 @@ impl Group<'_> {
             counters: reading.counters.clone(),
             stand_in_id: reading.stand_in_id,
             column_max: self.column_max(),
+            reference_max: None,
         };
         let mode = self.mode(known, wanted)?;
         if known.is_none() {
@@ -163,6 +169,11 @@ impl Group<'_> {
         let mut high = old_high;
         if lost_grants.is_some() {
             high = high.max(reading.recovered_mark(&usage, known, wanted.margin));
+        }
+
+        if mode == Some(Mode::Native) {
+            let reference = self.narrowest_reference(usage.highest_id().max(high.unwrap_or(0)));
+            usage.reference_max = reference.map(|reference| reference.max_value);
         }
 
         let series = known.and_then(|settings| series(settings, high));
@@ -186,10 +197,11 @@ impl Group<'_> {
         );
 
         let is_requested = wanted.mode.is_some() && self.scope == Scope::Selected;
+        let mut warnings = Vec::new();
         let supply = match mode {
             None => Supply::Unbuffered,
             Some(Mode::Native) => {
-                Supply::Native(Ranges::new(self, reading, &limits, wanted.range_size)?)
+                Supply::Native(Ranges::new(self, reading, &limits, wanted, &mut warnings)?)
             }
             Some(mode) if is_requested || settings.time.is_some() => Supply::Reconfigured(mode),
             Some(mode) => Supply::Buffered(mode),
@@ -199,15 +211,17 @@ impl Group<'_> {
             Supply::Native(ranges) if ranges.count > 0 => Change::Advance,
             _ => change,
         };
-        let mut warnings = Vec::from_iter(self.test_ownership(&usage, found, effect, wanted)?);
+        warnings.extend(self.test_ownership(&usage, found, effect, wanted)?);
         warnings.extend(self.unmet_margin(&limits, wanted.margin));
+        // The clock, and not the mark, decides the next id of a time-based sequence.
         assert!(
-            leased_id < Some(limits.first_id),
+            leased_id < Some(limits.first_id) || settings.time.is_some(),
             "a shard has the id {leased_id:?}, but the shared ids continue at {}",
             limits.first_id
         );
         Ok(Decision {
             import: self.import(settings, change, at_least),
+            granted_id: found.and_then(granted_id),
             limits,
             settings,
             change,
@@ -221,8 +235,8 @@ impl Group<'_> {
         })
     }
 
-    /// Fails if these keys would harm the users of another application's sequence. Returns a
-    /// warning if the sequence could also have been prepared for them.
+    /// Fails if these keys would harm the other users of a sequence, who may be another application.
+    /// Returns a warning if they join it without harm.
     fn test_ownership(
         &self,
         usage: &Usage,
@@ -237,16 +251,19 @@ impl Group<'_> {
         if self.parts.iter().any(Part::knows_sequence) {
             return Ok(None);
         }
-        let has_other_shards = u64::from(found.max_lease) == LARGEST_RESERVE;
+        // A native range is no lease, and shows only in the mark. An import from these shards does not
+        // raise the mark above their ids.
+        let is_used = found.index.is_some() || granted_id(found) > Some(usage.highest_id());
+        if !is_used {
+            return Ok(None);
+        }
         // Those shards can neither record the listed ones, nor give up the ids that these have stored.
-        let unlisted = has_other_shards.then(|| {
-            Finding::new(
-                "the keys join sequences that databases outside this list may use",
-                "if those are shards of the same tables, run `convert` on all shards together next",
-            )
-        });
+        let unlisted = Finding::new(
+            "the keys join sequences that databases outside this list may use",
+            "if those are shards of the same tables, run `convert` on all shards together next",
+        );
         if wanted.joins {
-            return Ok(unlisted);
+            return Ok(Some(unlisted));
         }
         let max_value = value(found.max_value);
         let effect = if change == Change::Advance {
@@ -254,26 +271,15 @@ impl Group<'_> {
         } else if max_value < usage.max_value() {
             format!("inherit its lower maximum of {max_value}")
         } else {
-            return Ok(unlisted);
+            return Ok(Some(unlisted));
         };
-        if has_other_shards {
-            return Err(Finding::new(
-                format!(
-                    "only databases that are not listed use the sequence {name}, and these keys would {effect}"
-                ),
-                "if those are shards of the same table, list them or add --join; for another \
-                 application, add --prefix, such as --prefix billing.",
-            ));
-        }
-        let is_used = found.index.is_some();
-        Ok(is_used.then(|| {
-            Finding::new(
-                format!(
-                    "the sequence {name} has already granted ids, and these keys will {effect}"
-                ),
-                "if it belongs to another application, add --prefix, such as --prefix billing.",
-            )
-        }))
+        Err(Finding::new(
+            format!(
+                "only workers or databases that are not listed use the sequence {name}, and these keys would {effect}"
+            ),
+            "if they take ids for the same table, list those shards or add --join; for another \
+             application, add --prefix, such as --prefix billing.",
+        ))
     }
 
     /// Returns a warning if the sequence's grants leave the local sequences less than `--margin`.
@@ -331,6 +337,12 @@ impl Group<'_> {
     }
 }
 
+/// Returns the mark of a sequence if that has reached its start. A restore can raise it above the maximum.
+pub(crate) fn granted_id(found: &SequenceStatusBody) -> Option<u64> {
+    let high = value(found.high?).min(value(found.max_value));
+    (high >= value(found.start)).then_some(high)
+}
+
 fn settings_of(found: &SequenceStatusBody) -> SharedSettings {
     SharedSettings {
         start: value(found.start),
@@ -342,12 +354,17 @@ fn settings_of(found: &SequenceStatusBody) -> SharedSettings {
     }
 }
 
+/// Returns the `max_lease` of a new sequence with this number of ids.
+pub(crate) fn max_lease_for(ids: u64) -> u64 {
+    (ids / NARROW_LEASE_DIVISOR).clamp(Settings::MAX_LEASE_DEFAULT.get().into(), LARGEST_RESERVE)
+}
+
 fn new_settings(settings: &Settings) -> SharedSettings {
     SharedSettings {
         start: settings.start(),
         increment: settings.increment().get(),
         max_value: settings.max_value(),
-        max_lease: LARGEST_RESERVE,
+        max_lease: max_lease_for(settings.max_value() / settings.increment().get()),
         cache: 0,
         time: None,
     }

@@ -7,12 +7,13 @@ use highwater_common::sequence::SequenceName;
 
 use crate::import::existing::Existing;
 use crate::postgres::decide::Wanted;
+use crate::postgres::decide::margin::CounterId;
 use crate::postgres::decide::naming::Names;
 use crate::postgres::decide::rules;
 use crate::postgres::error::Finding;
 use crate::postgres::state::buffer::Buffer;
 use crate::postgres::state::database::Database;
-use crate::postgres::state::keys::{Binding, Key, KeyPath, LocalSequence, Source};
+use crate::postgres::state::keys::{Binding, Key, KeyPath, LocalSequence, Reference, Source};
 use crate::postgres::state::record::{NativeRange, SequenceRecord};
 use crate::postgres::state::survey::Survey;
 
@@ -27,6 +28,10 @@ pub(crate) struct Group<'a> {
     pub(crate) name: SequenceName,
     pub(crate) parts: Vec<Part<'a>>,
     pub(crate) scope: Scope,
+    /// Whether `--table` selects this sequence and no other.
+    pub(crate) is_only_table: bool,
+    /// All listed shards, including those without a part.
+    pub(crate) surveys: &'a [Survey],
 }
 
 /// The reason why a command compares a sequence.
@@ -82,6 +87,25 @@ impl<'a> Part<'a> {
         local.chain(&self.converted).copied()
     }
 
+    pub(crate) fn id_of(&self, local: &Local<'_>) -> CounterId {
+        (self.shard().id, local.sequence.oid)
+    }
+
+    /// Returns the size that the operator has chosen for the ranges of this sequence, and not for those
+    /// of one that it is a copy of.
+    pub(crate) fn chosen_size(&self, local: &Local<'_>) -> Option<u64> {
+        let range = local.range?;
+        let setup = &self.shard().setup;
+        if !local.keys.iter().any(|key| range.may_belong_to(setup, key)) {
+            return None;
+        }
+        if range.address.is_some() {
+            return range.chosen_size;
+        }
+        // Release 0.8.0 has recorded one size for all sequences.
+        self.record?.range_size.filter(|size| *size == range.size)
+    }
+
     pub(crate) fn lost_keys(&self) -> impl Iterator<Item = &'a Key> {
         let keys = self.converted.iter().copied();
         keys.filter(|key| matches!(key.source, Source::Lost { .. }))
@@ -91,6 +115,15 @@ impl<'a> Part<'a> {
     pub(crate) fn unbound_keys(&self) -> impl Iterator<Item = (&'a Key, &'a LocalSequence)> {
         let keys = self.keys().filter(|key| key.binding == Binding::Lost);
         keys.filter_map(|key| Some((key, key.source.local_sequence()?)))
+    }
+
+    /// Returns whether this is a detached copy, which keeps the records of its original, but none of its ids.
+    pub(crate) fn is_detached(&self) -> bool {
+        self.shard().setup.has_stand_in && !self.survey.has_own_range()
+    }
+
+    pub(crate) fn recorded_mark(&self) -> Option<u64> {
+        self.record?.mark.filter(|_| !self.is_detached())
     }
 
     /// Returns whether keys on this shard take their ids from the stand-in.
@@ -117,11 +150,13 @@ impl<'a> Part<'a> {
 }
 
 impl<'a> Group<'a> {
-    fn new(name: &SequenceName) -> Self {
+    fn new(name: &SequenceName, surveys: &'a [Survey]) -> Self {
         Self {
             name: name.clone(),
             parts: Vec::new(),
             scope: Scope::Keyless,
+            is_only_table: false,
+            surveys,
         }
     }
 
@@ -151,6 +186,10 @@ impl<'a> Group<'a> {
         self.parts.iter().flat_map(Part::keys)
     }
 
+    pub(crate) fn locals(&self) -> impl Iterator<Item = (&Part<'a>, &Local<'a>)> {
+        (self.parts.iter()).flat_map(|part| part.locals.iter().map(move |local| (part, local)))
+    }
+
     pub(crate) fn column_max(&self) -> u64 {
         let maximums = self.keys().map(|key| key.max_value);
         maximums.fold(BIGINT_MAX, u64::min)
@@ -159,17 +198,25 @@ impl<'a> Group<'a> {
     /// Returns the maximum for a new sequence. A free sequence may feed any key without a default, so it
     /// is narrow if one of those is, unless its values are already too high for that.
     pub(crate) fn guessed_max(&self, highest_id: u64) -> u64 {
-        let free = self
-            .parts
-            .iter()
-            .filter(|part| part.keys().any(Key::is_free_sequence));
-        let mut others = free.flat_map(|part| &part.survey.keys);
-        let may_be_narrow =
-            others.any(|key| key.source == Source::Application && key.max_value <= INTEGER_MAX);
-        if may_be_narrow && highest_id < INTEGER_MAX {
+        if self.narrow_key_without_default().is_some() && highest_id < INTEGER_MAX {
             return self.column_max().min(INTEGER_MAX);
         }
         self.column_max()
+    }
+
+    /// Returns a narrow key that a free sequence of this group may supply.
+    pub(crate) fn narrow_key_without_default(&self) -> Option<&Key> {
+        let free = (self.parts.iter()).filter(|part| part.keys().any(Key::is_free_sequence));
+        let mut others = free.flat_map(|part| &part.survey.keys);
+        others.find(|key| key.source == Source::Application && key.max_value <= INTEGER_MAX)
+    }
+
+    /// Returns the narrowest column that refers to a key and can still store ids above `id`.
+    pub(crate) fn narrowest_reference(&self, id: u64) -> Option<&Reference> {
+        let references = self.keys().flat_map(|key| &key.narrow_references);
+        references
+            .filter(|reference| reference.max_value > id)
+            .min()
     }
 
     /// Returns the largest increment of the sequences that the shards have or had.
@@ -206,6 +253,7 @@ pub(crate) fn group_keys<'a>(
     obstacles: &mut Vec<Finding>,
 ) -> Vec<Group<'a>> {
     let mut groups = BTreeMap::new();
+    let new_group = |name: &SequenceName| Group::new(name, surveys);
     let mut names = Names::new(wanted.prefix(surveys));
     for survey in surveys {
         for (key, name) in survey.converted() {
@@ -228,7 +276,7 @@ pub(crate) fn group_keys<'a>(
             } else {
                 Scope::Unselected
             };
-            let group = groups.entry(name).or_insert_with_key(Group::new);
+            let group = groups.entry(name).or_insert_with_key(new_group);
             group.add(survey, scope, |part| part.converted.push(key));
         }
         for (key, (name, _)) in survey.native_keys() {
@@ -238,7 +286,7 @@ pub(crate) fn group_keys<'a>(
         }
         let known = survey.buffers.keys().chain(survey.records.sequences.keys());
         for name in known.filter_map(|name| name.parse().ok()) {
-            let group = groups.entry(name).or_insert_with_key(Group::new);
+            let group = groups.entry(name).or_insert_with_key(new_group);
             group.add(survey, Scope::Keyless, |_| {});
         }
     }
@@ -254,14 +302,19 @@ pub(crate) fn group_keys<'a>(
             existing,
         ) {
             Ok(name) => {
-                let group = groups.entry(name).or_insert_with_key(Group::new);
+                let group = groups.entry(name).or_insert_with_key(new_group);
                 group.add(survey, Scope::Selected, |part| part.locals.push(local));
             }
             Err(problem) => obstacles.push(problem.on(&survey.shard)),
         }
     }
-    // The shards get their ranges in this order.
+    let selected = groups
+        .values()
+        .filter(|group| group.scope == Scope::Selected);
+    let is_only_table = selected.count() == 1 && !wanted.selection.tables.is_empty();
     for group in groups.values_mut() {
+        group.is_only_table = is_only_table;
+        // The shards get their ranges in this order.
         group.parts.sort_by_key(|part| part.shard().id);
     }
     groups.into_values().collect()

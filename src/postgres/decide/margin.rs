@@ -84,6 +84,8 @@ pub(crate) struct Usage {
     pub(crate) stand_in_id: Option<u64>,
     /// The highest value of the narrowest column.
     pub(crate) column_max: u64,
+    /// The highest value of a narrower column that refers to a native key. It limits only the margin.
+    pub(crate) reference_max: Option<u64>,
 }
 
 /// The division of the ids.
@@ -95,6 +97,8 @@ pub(crate) struct Limits {
     pub(crate) first_id: u64,
     /// The highest id that fits both the shared sequence and all keys.
     pub(crate) max_value: u64,
+    /// The unused ids that the default margin skips.
+    pub(crate) skipped_ids: u64,
     pub(crate) caps: BTreeMap<CounterId, Cap>,
     /// Whether a shard has stored local ids where the shared sequence has already granted some.
     pub(crate) overlaps: bool,
@@ -167,6 +171,7 @@ impl Usage {
         // A client may use the ids below a value as its block.
         let recorded_limit = settings.start().saturating_sub(increment);
         let has_granted = high.is_some_and(|high| high >= settings.start());
+        let is_default_margin = margin.is_none();
         let margin = self.margin(max_value, margin);
         let new_limit = self.highest_id().saturating_add(margin);
         // Until the first grant, a margin that is mostly used can still grow.
@@ -206,7 +211,10 @@ impl Usage {
         );
         let passed = self.counters.iter().filter(|it| has_passed(it));
         let mut local_ids = passed.map(|it| it.stored_id).chain(self.stand_in_id);
+        let used_id = self.highest_id().max(high.unwrap_or(0));
+        let skipped_ids = first_id.saturating_sub(used_id + 1).min(margin);
         Ok(Limits {
+            skipped_ids: if is_default_margin { skipped_ids } else { 0 },
             settings,
             mark,
             first_id,
@@ -254,6 +262,7 @@ impl Usage {
         if self.counters.is_empty() && self.stand_in_id.is_none() {
             return 0;
         }
+        let max_value = max_value.min(self.reference_max.unwrap_or(u64::MAX));
         self.margin_above(self.highest_id(), max_value, requested)
     }
 
@@ -327,6 +336,7 @@ mod tests {
         Usage {
             counters: counters.iter().zip(0..).map(counter).collect(),
             stand_in_id: None,
+            reference_max: None,
             column_max,
         }
     }

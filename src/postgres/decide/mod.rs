@@ -9,6 +9,7 @@ pub(crate) mod group;
 pub(crate) mod margin;
 pub(crate) mod naming;
 pub(crate) mod peers;
+pub(crate) mod range_size;
 pub(crate) mod ranges;
 pub(crate) mod reading;
 pub(crate) mod recovery;
@@ -16,6 +17,8 @@ pub(crate) mod restoration;
 pub(crate) mod rules;
 pub(crate) mod selection;
 pub(crate) mod setting;
+#[cfg(test)]
+mod tests;
 pub(crate) mod unused;
 
 use std::num::NonZeroU64;
@@ -41,6 +44,8 @@ pub(crate) struct Wanted {
     pub(crate) margin: Option<NonZeroU64>,
     /// The number of ids in a native range. `None` keeps the previous choice.
     pub(crate) range_size: Option<NonZeroU64>,
+    /// Whether each native sequence gets a new range, even without a defect.
+    pub(crate) renews: bool,
     /// The addresses of recorded shards that are gone.
     pub(crate) forgotten: Vec<String>,
 }

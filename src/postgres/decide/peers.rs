@@ -18,6 +18,10 @@ pub(crate) struct Peers {
     listed: BTreeMap<String, String>,
     /// The same for the recorded shards that are not listed.
     unlisted: BTreeMap<String, String>,
+    /// Whether the operator has given up a recorded shard.
+    pub(crate) has_forgotten_shard: bool,
+    /// The addresses to forget that no record has.
+    unknown: Vec<String>,
 }
 
 impl Peers {
@@ -50,8 +54,15 @@ impl Peers {
             let what = format!("{address} is listed, and also passed to --forget");
             return Err(Finding::new(what, "remove one of them"));
         }
+        let has_forgotten_shard = unlisted.values().any(|address| forgotten.contains(address));
         unlisted.retain(|_, address| !forgotten.contains(address));
+        let recorded: BTreeSet<_> = surveys.iter().flat_map(recorded_addresses).collect();
+        let unknown = forgotten
+            .iter()
+            .filter(|address| !recorded.contains(address));
         Ok(Self {
+            has_forgotten_shard,
+            unknown: unknown.cloned().collect(),
             ids,
             listed,
             unlisted,
@@ -85,16 +96,47 @@ impl Peers {
     /// Returns a finding for each recorded shard that is not listed.
     pub(crate) fn missing(&self) -> impl Iterator<Item = Finding> {
         self.unlisted.values().map(|address| {
-            let quoted = address.replace('\'', r"'\''");
             Finding::new(
                 format!("{address} was converted with these shards, but is not listed"),
                 format!(
-                    "list it; if it no longer exists or has another address, run `convert` with \
-                     --forget '{quoted}'"
+                    "list it; if it no longer exists or has another address, {}",
+                    forget_hint(address)
                 ),
             )
         })
     }
+
+    /// Returns a finding for each address that cannot be forgotten.
+    pub(crate) fn unknown(&self) -> impl Iterator<Item = Finding> {
+        self.unknown.iter().map(|address| {
+            Finding::new(
+                format!("--forget has no effect for {address}, because no listed shard has recorded that address"),
+                "pass the address as the warning about that shard has it",
+            )
+        })
+    }
+}
+
+pub(crate) fn forget_hint(address: &str) -> String {
+    format!(
+        "run `convert` with --forget '{}'",
+        address.replace('\'', r"'\''")
+    )
+}
+
+/// Returns the addresses of a shard's peers, and those at which it has received its ranges.
+fn recorded_addresses(survey: &Survey) -> impl Iterator<Item = &String> {
+    let peers = survey
+        .records
+        .shard
+        .iter()
+        .flat_map(|record| record.peers.values());
+    peers.chain(
+        survey
+            .ranges
+            .values()
+            .filter_map(|(_, range)| range.address.as_ref()),
+    )
 }
 
 fn hash(text: &str) -> String {

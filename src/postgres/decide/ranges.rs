@@ -1,35 +1,27 @@
-//! Decides which native sequences need a new range, and how large it is.
+//! Decides which native sequences need a new range. `range_size` decides how large it is.
 //!
-//! A range is never repaired in place. Nothing shows which of its ids a copy or a rebuilt sequence
-//! has used, so every defect has the same remedy: a new range.
+//! A range belongs to one sequence in one database on one server, at a known address. It is never
+//! repaired in place. Nothing shows which of its ids a copy or a rebuilt sequence has used, so every
+//! defect has the same remedy: a new range.
 //!
 //! The rules are those of "Native sequences" in docs/reference/shards.md.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
-use std::num::NonZeroU64;
 
+use crate::postgres::decide::Wanted;
 use crate::postgres::decide::group::{Group, Local, Part};
 use crate::postgres::decide::margin::{Counter, CounterId, Limits};
+use crate::postgres::decide::peers;
+use crate::postgres::decide::range_size::Sizes;
 use crate::postgres::decide::reading::Reading;
 use crate::postgres::decide::unused::{self, Holder};
 use crate::postgres::error::Finding;
 use crate::postgres::state::database::{Database, ShardId};
 use crate::postgres::state::record::NativeRange;
 
-/// The size of a range for a wide key. The default maximum has room for 9,000 of them.
-const WIDE_RANGE_IDS: u64 = 1_000_000_000_000;
-/// A range for a narrow key has this fraction of the remaining ids.
-const NARROW_RANGE_DIVISOR: u64 = 128;
-/// The ranges of all shards together have at most this fraction of the remaining ids, so that they
-/// can be renewed.
-const ALL_RANGES_DIVISOR: u64 = 4;
-/// A smaller range may run out between two checks, so it gets a warning.
-const SMALL_RANGE_IDS: u64 = 10_000;
 /// A range is renewed once less than this fraction of it is left.
 const RENEWAL_DIVISOR: u64 = 4;
-/// The smallest range, in steps of its sequence. Half of it is left after its two free ends.
-const RANGE_STEPS_MIN: u64 = 16;
 
 /// The reason why a native sequence needs a new range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +36,8 @@ pub(crate) enum Defect {
     },
     /// The operator has chosen a larger size.
     Outgrown,
+    /// The operator knows of a rewind that nothing shows.
+    Requested,
 }
 
 impl Display for Defect {
@@ -51,10 +45,13 @@ impl Display for Defect {
         match self {
             Self::BoundsLost => f.write_str("has lost the bounds of its range"),
             Self::Overlaps => f.write_str("shares its range with another sequence"),
-            Self::Copied => f.write_str("has the range of the database that this one is a copy of"),
+            Self::Copied => f.write_str(
+                "has the range of the database that this one is a copy of, or has replaced through a \
+                 restore, a move or pg_upgrade"),
             Self::Behind => f.write_str("is below a stored id of its range"),
             Self::Low { percent_left } => write!(f, "has only {percent_left}% of its range left"),
             Self::Outgrown => f.write_str("has a smaller range than --range"),
+            Self::Requested => f.write_str("is selected for --renew"),
         }
     }
 }
@@ -70,19 +67,26 @@ pub(crate) struct RangeReading {
     defect: Option<Defect>,
 }
 
-/// The new ranges of one shared sequence.
+/// The ranges of one shared sequence.
 #[derive(Debug)]
 pub(crate) struct Ranges {
     pub(crate) defects: BTreeMap<CounterId, Defect>,
-    /// The next id of each sequence that keeps its range.
-    pub(crate) kept: BTreeMap<CounterId, u64>,
-    /// The number of ids in each, including its free ends.
-    pub(crate) size: u64,
+    pub(crate) kept: BTreeMap<CounterId, KeptRange>,
+    pub(crate) sizes: Sizes,
+    /// The number of new ranges.
     pub(crate) count: u64,
     /// The ids that each sequence without the bounds of a range may use until it gets one.
     pub(crate) unconfined: BTreeMap<CounterId, [u64; 2]>,
     /// The first and the last id of each shard's new ranges, unless other grants come first.
     pub(crate) expected: BTreeMap<ShardId, [u64; 2]>,
+}
+
+/// A range that its sequence keeps.
+#[derive(Debug)]
+pub(crate) struct KeptRange {
+    /// The range as the shard must record it from now on.
+    pub(crate) range: NativeRange,
+    pub(crate) next_id: u64,
 }
 
 impl RangeReading {
@@ -97,7 +101,7 @@ impl RangeReading {
         let size = (range.last - range.first).max(1);
         let defect = if !range.confines(sequence) {
             Some(Defect::BoundsLost)
-        } else if !range.belongs_to(&shard.setup, &local.keys) {
+        } else if !range.belongs_to(&shard.setup, sequence, &local.keys) {
             Some(Defect::Copied)
         } else if ids_left < size / RENEWAL_DIVISOR {
             let percent_left =
@@ -130,64 +134,99 @@ impl Ranges {
         group: &Group<'_>,
         reading: &Reading,
         limits: &Limits,
-        requested: Option<NonZeroU64>,
+        wanted: &Wanted,
+        warnings: &mut Vec<Finding>,
     ) -> Result<Self, Finding> {
-        let requested = requested.map(NonZeroU64::get);
         let unconfined = unconfined(group, &reading.ranges, limits);
-        let defects = defects(group, reading, &unconfined, requested);
-        let count_of = |part: &Part<'_>| {
-            let needs_range = |it: &&Local<'_>| {
-                it.range.is_none() || defects.contains_key(&(part.shard().id, it.sequence.oid))
-            };
-            (part.locals.iter().filter(needs_range).count() + part.restorations().len()) as u64
-        };
-        let count: u64 = group.parts.iter().map(count_of).sum();
-        let kept = reading
-            .ranges
-            .iter()
-            .filter(|range| !defects.contains_key(&range.id));
-        let kept: BTreeMap<_, _> = kept.map(|range| (range.id, range.next_id)).collect();
+        let mut defects = defects(group, reading, &unconfined, wanted);
+        let sizes = Sizes::new(group, limits, &defects, wanted.range_size, warnings)?;
 
-        let remaining = limits.max_value - limits.first_id;
-        let chosen = requested.or(group.parts.iter().find_map(|part| part.record?.range_size));
-        let divisor = NARROW_RANGE_DIVISOR.max((count + kept.len() as u64) * ALL_RANGES_DIVISOR);
-        let usual = WIDE_RANGE_IDS.min(remaining / divisor);
-        let smallest = RANGE_STEPS_MIN.saturating_mul(
-            group
-                .largest_increment()
-                .max(limits.settings.increment().get()),
-        );
-        let size = chosen.unwrap_or(usual).max(smallest);
-        if count > 0 && size.saturating_mul(count) > remaining {
-            return Err(Finding::new(
-                format!(
-                    "{} has {remaining} ids left, which is too few for {count} ranges of {size}",
-                    group.name
-                ),
-                "choose a smaller --range, or see docs/reference/shards.md#widen-a-key",
-            ));
-        }
-
+        let mut kept = BTreeMap::new();
         let mut expected = BTreeMap::new();
-        let mut first = limits.first_id;
-        for part in group.parts.iter().filter(|part| count_of(part) > 0) {
-            let end = first + size * count_of(part);
-            expected.insert(part.shard().id, [first, end - 1]);
-            first = end;
+        let mut count = 0;
+        let mut next = limits.first_id;
+        for part in &group.parts {
+            let shard = part.shard().id;
+            let first = next;
+            for size in sizes.of_part(part) {
+                count += 1;
+                next += size;
+            }
+            expected.extend((next > first).then(|| (shard, [first, next - 1])));
+        }
+        for (part, local) in group.locals() {
+            let id = part.id_of(local);
+            let Some(read) = reading.ranges.iter().find(|read| read.id == id) else {
+                continue;
+            };
+            if sizes.moved.contains_key(&id) {
+                defects.entry(id).or_insert(Defect::Outgrown);
+                continue;
+            }
+            let range = NativeRange {
+                sequence_oid: Some(local.sequence.oid),
+                address: Some(owner_address(group, part, &read.range, wanted, warnings)),
+                chosen_size: sizes.requested.or(part.chosen_size(local)),
+                ..read.range.clone()
+            };
+            kept.insert(
+                id,
+                KeptRange {
+                    range,
+                    next_id: read.next_id,
+                },
+            );
         }
         Ok(Self {
             defects,
             kept,
-            size,
+            sizes,
             count,
             unconfined,
             expected,
         })
     }
+}
 
-    pub(crate) fn are_small(&self) -> bool {
-        self.size < SMALL_RANGE_IDS
+/// Returns the address at which an intact range belongs. A promoted replica and a clone of a disk
+/// differ from their original only in the address, so the operator must decide which one this is.
+fn owner_address(
+    group: &Group<'_>,
+    part: &Part<'_>,
+    range: &NativeRange,
+    wanted: &Wanted,
+    warnings: &mut Vec<Finding>,
+) -> String {
+    let shard = part.shard();
+    let recorded_by_peer = || {
+        let id = &part.survey.records.shard.as_ref()?.id;
+        let mut records = group
+            .surveys
+            .iter()
+            .filter_map(|survey| survey.records.shard.as_ref());
+        records.find_map(|record| record.peers.get(id))
+    };
+    let Some(old) = range.address.as_ref().or_else(recorded_by_peer) else {
+        return shard.address.clone();
+    };
+    // If a listed database had the same range, both would have a defect.
+    let is_listed = group
+        .surveys
+        .iter()
+        .any(|survey| survey.shard.address == *old);
+    if is_listed || wanted.forgotten.contains(old) {
+        return shard.address.clone();
     }
+    let what = format!(
+        "this database has the ranges of {old}, so it may be a promoted replica or a clone"
+    );
+    let hint = format!(
+        "if that database still takes inserts or has rows that this one lacks, run `convert` with \
+         --renew, or list it too; if it is gone or is this database, {}",
+        peers::forget_hint(old)
+    );
+    warnings.push(Finding::new(what, hint).on(shard));
+    old.clone()
 }
 
 /// Returns the ids of the sequences that no range confines. No table shows those of a free sequence.
@@ -217,7 +256,7 @@ fn defects(
     group: &Group<'_>,
     reading: &Reading,
     unconfined: &BTreeMap<CounterId, [u64; 2]>,
-    requested: Option<u64>,
+    wanted: &Wanted,
 ) -> BTreeMap<CounterId, Defect> {
     let mut defects = BTreeMap::new();
     for RangeReading {
@@ -233,11 +272,10 @@ fn defects(
         let mut taken = others.map(|(_, bounds)| bounds).chain(former);
         let overlaps = taken.any(|bounds| unused::overlap(range.bounds(), bounds));
         let is_behind = reading.repeating.contains(&Holder::Sequence(*id));
-        let is_outgrown = requested.is_some_and(|size| range.size < size);
         let defect = (overlaps.then_some(Defect::Overlaps))
             .or(*defect)
             .or(is_behind.then_some(Defect::Behind))
-            .or(is_outgrown.then_some(Defect::Outgrown));
+            .or(wanted.renews.then_some(Defect::Requested));
         defects.extend(defect.map(|defect| (*id, defect)));
     }
     defects
@@ -275,7 +313,7 @@ mod tests {
             increment in 1..60_u64,
             value in 0..1_000_u64,
         ) {
-            let high = previous + RANGE_STEPS_MIN / 2 * shared.max(increment);
+            let high = previous + crate::postgres::decide::range_size::RANGE_STEPS_MIN / 2 * shared.max(increment);
 
             let [first, last] = bounds([previous, high], shared, increment, value).unwrap();
 

@@ -18,7 +18,7 @@ pub(crate) struct Reading {
     pub(crate) leased: Option<Leased>,
     /// Whether a shard has leased ids without a buffer, so that only its stored ones are known.
     pub(crate) has_unknown_leases: bool,
-    /// The highest id that a buffer or a native range has had.
+    /// The highest id that a buffer or a native range has had, or that a record shows as granted.
     pub(crate) held_id: u64,
     /// The holders of unused ids that would repeat.
     pub(crate) repeating: BTreeSet<Holder>,
@@ -104,8 +104,9 @@ impl Reading {
         }
         let locals = part.record.iter().flat_map(|record| &record.locals);
         let range_ends = locals.filter_map(|local| Some(local.range.as_ref()?.mark));
-        let held_id = range_ends.fold(positions.buffer_id, u64::max);
-        self.has_unknown_leases |= stored_id > 0 && held_id == 0;
+        let own_id = range_ends.fold(positions.buffer_id, u64::max);
+        self.has_unknown_leases |= stored_id > 0 && own_id == 0;
+        let held_id = own_id.max(part.recorded_mark().unwrap_or(0));
         self.held_id = self.held_id.max(held_id);
         stored_id = stored_id.max(native_id);
         let leased = Leased {

@@ -9,7 +9,7 @@ use highwater_common::sequence::NUMBER_SAFE_MAX;
 use highwater_common::wire::SequenceStatusBody;
 
 use crate::import::existing::value;
-use crate::postgres::decide::decision::LARGEST_RESERVE;
+use crate::postgres::decide::decision::{PlannedSequence, max_lease_for};
 use crate::postgres::decide::group::{Group, INTEGER_MAX, Part};
 use crate::postgres::decide::margin::Usage;
 use crate::postgres::decide::reading::{Leased, Reading};
@@ -40,13 +40,22 @@ impl Reading {
     }
 }
 
+impl PlannedSequence<'_> {
+    /// Returns whether a recovery covers a shard that is gone. Only `convert` gives a native shard
+    /// more ids, so the others have recorded a mark above them. A buffer leases at any time.
+    pub(crate) fn covers_forgotten_shards(&self) -> bool {
+        let has_mark = |part: &Part<'_>| part.recorded_mark().is_some();
+        let parts = &self.group.parts;
+        self.decision.is_native()
+            && parts.iter().any(has_mark)
+            && !parts.iter().any(Part::is_leasing)
+    }
+}
+
 impl Group<'_> {
     /// Returns the cluster that the shards have recorded, if that is not the `present` one.
     pub(crate) fn former_cluster(&self, present: &str) -> Option<String> {
-        // A detached copy keeps the records of its original, but none of its ids.
-        let is_detached =
-            |it: &Part<'_>| it.shard().setup.has_stand_in && !it.survey.has_own_range();
-        let parts = self.parts.iter().filter(|part| !is_detached(part));
+        let parts = self.parts.iter().filter(|part| !part.is_detached());
         let mut recorded = parts.filter_map(|part| part.record?.cluster.as_ref());
         recorded.find(|it| *it != present).cloned()
     }
@@ -200,7 +209,7 @@ impl Group<'_> {
             start: (leased_id? - 1) % increment + 1,
             increment,
             max_value: self.usual_max(leased_id),
-            max_lease: LARGEST_RESERVE,
+            max_lease: max_lease_for(self.usual_max(leased_id) / increment),
             cache: 0,
             time: None,
         })

@@ -16,9 +16,11 @@ use crate::postgres::error::{Error, Finding};
 use crate::postgres::read::constraints;
 use crate::postgres::read::sequences::{self, has_code};
 use crate::postgres::shard::{Shard, each, parts_of};
+use crate::postgres::sql::identifier;
 use crate::postgres::state::database::ShardId;
 use crate::postgres::state::installation::{RELEASE, release_numbers};
 use crate::postgres::state::keys::{Key, LocalSequence, Source};
+use crate::postgres::state::record::SequenceRecord;
 use crate::postgres::state::survey::Survey;
 
 /// The number of damaged objects that a finding names.
@@ -64,7 +66,7 @@ impl<'a> Comparison<'a> {
             differences: Vec::new(),
             obstacles: rules::disagreements(surveys, &wanted.selection),
             undecided: Vec::new(),
-            warnings: peers.missing().collect(),
+            warnings: peers.missing().chain(peers.unknown()).collect(),
             peers,
             cluster: client.cluster_id().await?,
         };
@@ -146,14 +148,11 @@ impl<'a> Comparison<'a> {
                         original,
                     });
                 }
-                if survey.records.has_range(sequence) {
+                if let Some(record) = survey.records.with_range_of(sequence) {
                     let what = format!(
                         "{key} is marked as local, but still has a range, which nothing renews"
                     );
-                    let hint = format!(
-                        "run ALTER SEQUENCE {} NO MINVALUE NO MAXVALUE;",
-                        sequence.relation
-                    );
+                    let hint = unbinding_hint(key, sequence, record);
                     self.undecided.push(Finding::new(what, hint).on(shard));
                 }
                 return;
@@ -236,6 +235,7 @@ impl<'a> Comparison<'a> {
             .any(|it| it.decision.lost_grants.is_some())
         {
             self.require_all_shards();
+            self.require_margin_for_forgotten_shards(wanted);
         }
         Ok(())
     }
@@ -275,7 +275,24 @@ impl<'a> Comparison<'a> {
         if group.scope == Scope::Selected || !differences.is_empty() {
             self.differences.extend(differences);
             self.warnings.extend(decision.warnings.clone());
+            self.warnings
+                .extend(group.parts.iter().flat_map(index_warnings));
             self.sequences.push(sequence);
+        }
+    }
+
+    fn require_margin_for_forgotten_shards(&mut self, wanted: &Wanted) {
+        if !self.peers.has_forgotten_shard || wanted.margin.is_some() {
+            return;
+        }
+        let mut recovered =
+            (self.sequences.iter()).filter(|sequence| sequence.decision.lost_grants.is_some());
+        if !recovered.all(PlannedSequence::covers_forgotten_shards) {
+            self.obstacles.push(Finding::new(
+                "a forgotten shard may have had higher ids than the listed ones, and the cluster has lost them",
+                "add --margin N, where N exceeds the ids that it could have taken since the last `convert`; see \
+                 docs/reference/shards.md#recovery",
+            ));
         }
     }
 
@@ -300,8 +317,12 @@ impl PlannedSequence<'_> {
         let rejected = each(parts_of(&self.group, shards), async |(shard, part)| {
             let mut problems = Vec::new();
             for local in &part.locals {
-                if let Some(&id) = ranges.kept.get(&(shard.id, local.sequence.oid)) {
-                    problems.extend(constraints::test(shard, &local.keys, &[id]).await?.problems);
+                if let Some(kept) = ranges.kept.get(&part.id_of(local)) {
+                    problems.extend(
+                        constraints::test(shard, &local.keys, &[kept.next_id])
+                            .await?
+                            .problems,
+                    );
                 }
             }
             Ok(problems)
@@ -372,6 +393,47 @@ impl PlannedSequence<'_> {
         differences.push(Finding::new(what, CONVERT_HINT));
         differences
     }
+}
+
+/// Returns a warning for each key whose stored ids cost a scan of its table.
+fn index_warnings(part: &Part<'_>) -> Vec<Finding> {
+    let warning = |key: &Key| {
+        let concurrently = if key.is_partitioned {
+            ""
+        } else {
+            " CONCURRENTLY"
+        };
+        let what =
+            format!("no index starts with {key}, so `check` and `convert` read its whole table");
+        let hint = format!(
+            "run CREATE INDEX{concurrently} ON {} ({});",
+            key.relation,
+            identifier(&key.column)
+        );
+        Finding::new(what, hint).on(part.shard())
+    };
+    part.keys()
+        .filter(|key| key.needs_index)
+        .map(warning)
+        .collect()
+}
+
+/// Returns the statements that take a sequence out of its range.
+fn unbinding_hint(key: &Key, sequence: &LocalSequence, record: &SequenceRecord) -> String {
+    let relation = &sequence.relation;
+    let unbind = format!("ALTER SEQUENCE {relation} NO MINVALUE NO MAXVALUE START 1;");
+    let highest_id = record.highest_local_id();
+    if key.is_free_sequence() || highest_id == 0 {
+        return format!("if it needs small values again, also call setval; run {unbind}");
+    }
+    let column = identifier(&key.column);
+    format!(
+        "omit the second statement to keep its large ids, and run {unbind} SELECT setval('{}', \
+         greatest(max({column}), 0)::bigint + {}, false) FROM {} WHERE {column} <= {highest_id};",
+        relation.replace('\'', "''"),
+        sequence.increment,
+        key.relation
+    )
 }
 
 async fn is_purged(client: &Client, group: &Group<'_>) -> bool {

@@ -105,6 +105,16 @@ impl<'a> Plan<'a> {
                 "to skip ids, run `highwater sequence advance`",
             ));
         }
+        if options.wanted.renews
+            && !sequences
+                .iter()
+                .any(|sequence| sequence.decision.is_native())
+        {
+            preview.warnings.push(Finding::new(
+                "--renew has no effect, because no selected key is native",
+                "to drop the ids of buffers, run `highwater postgres discard`",
+            ));
+        }
         let new_server = (!is_native)
             .then(|| options.listener.for_new_server(surveys))
             .transpose();

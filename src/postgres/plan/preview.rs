@@ -7,10 +7,12 @@ use highwater_common::wire::Number;
 use serde::Serialize;
 
 use crate::postgres::decide::decision::{Change, PlannedSequence};
+use crate::postgres::decide::group::Local;
 use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::Finding;
 use crate::postgres::plan::comparison::Comparison;
 use crate::postgres::state::buffer::Mode;
+use crate::postgres::state::keys::Key;
 use crate::postgres::state::survey::Survey;
 
 /// The number of sequences that a buffer adds to its database.
@@ -35,10 +37,10 @@ pub(crate) struct Planned {
     pub(crate) first_id: Number,
     pub(crate) increment: u64,
     pub(crate) max_value: Number,
-    /// The share of the ids up to `max_value` that is below the first id, from 0 to 1.
+    /// The share of the ids up to `max_value` or a narrower foreign key that is used after the run, from 0 to 1.
     pub(crate) used_ratio: f64,
     pub(crate) mode: Option<Mode>,
-    /// The number of ids in each new range of a native key.
+    /// The number of ids in the largest new range of a native key.
     pub(crate) range_size: Option<Number>,
 }
 
@@ -78,6 +80,11 @@ impl Preview {
         let sequences = &comparison.sequences;
         let mut warnings = [comparison.warnings.clone(), comparison.undecided.clone()].concat();
         warnings.extend(sequences.iter().flat_map(PlannedSequence::warnings));
+        warnings.extend(
+            sequences
+                .iter()
+                .filter_map(|sequence| sequence.keyless_warning(selection)),
+        );
         warnings.extend(recovery_warnings(sequences));
         for survey in surveys {
             let found = shard_warnings(survey, sequences).into_iter();
@@ -125,6 +132,10 @@ impl PlannedSequence<'_> {
     fn describe(&self) -> Planned {
         let Self { group, decision } = self;
         let limits = &decision.limits;
+        let sizes = decision.ranges().map(|ranges| &ranges.sizes);
+        let used_ids =
+            limits.first_id.saturating_sub(1) + sizes.map_or(0, |sizes| sizes.total(group));
+        let max_id = sizes.map_or(limits.max_value, |sizes| sizes.max_id);
         Planned {
             sequence: group.name.clone(),
             keys: group.keys().map(ToString::to_string).collect(),
@@ -133,10 +144,33 @@ impl PlannedSequence<'_> {
             first_id: limits.first_id.into(),
             increment: decision.settings.increment,
             max_value: limits.max_value.into(),
-            used_ratio: limits.first_id.saturating_sub(1) as f64 / limits.max_value as f64,
+            used_ratio: used_ids as f64 / max_id as f64,
             mode: decision.mode(),
-            range_size: decision.new_ranges().map(|ranges| ranges.size.into()),
+            range_size: sizes
+                .and_then(|sizes| sizes.all(group).max())
+                .map(Number::from),
         }
+    }
+
+    /// Returns a warning before the first range of a sequence that may number documents.
+    fn keyless_warning(&self, selection: &Selection) -> Option<Finding> {
+        let Self { group, decision } = self;
+        let is_undecided = |key: &Key| key.is_free_sequence() && !selection.names(key);
+        if !group.keys().all(is_undecided) || group.locals().any(|(_, local)| local.range.is_some())
+        {
+            return None;
+        }
+        let (_, Local { sequence, .. }) = group.locals().next()?;
+        Some(Finding::new(
+            format!(
+                "the sequence {} matches no key, and its values will jump to {} or more",
+                sequence.relation, decision.limits.first_id
+            ),
+            format!(
+                "it may number invoices or other documents; {}",
+                sequence.mark_hint()
+            ),
+        ))
     }
 
     fn warnings(&self) -> Vec<Finding> {
@@ -149,12 +183,6 @@ impl PlannedSequence<'_> {
                 format!("a shard has local ids where {name} has granted ids, from {start} on"),
                 "list all shards, so that each discards its buffer, and then search for repeated \
                  ids; see docs/reference/shards.md#keys-that-already-collide",
-            ));
-        }
-        if let Some(ranges) = decision.new_ranges().filter(|ranges| ranges.are_small()) {
-            warnings.push(Finding::new(
-                format!("each new range of {name} has only {} ids", ranges.size),
-                "if a shard may use more before the next `convert`, choose a larger --range",
             ));
         }
         let column_max = group.column_max();

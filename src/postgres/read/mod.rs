@@ -1,5 +1,6 @@
 //! Reads the keys, the records, the routines and the buffers of the shards. `sequences` reads their ids.
 
+mod columns;
 pub(crate) mod constraints;
 pub(crate) mod installation;
 pub(crate) mod positions;
@@ -83,7 +84,8 @@ async fn survey_with(
     mut expected: ExpectedKeys,
 ) -> Result<Survey, Error> {
     expected.extend(Records::expected_keys([&records]));
-    let keys = shard.read(&sql::keys(expected.keys())).await?;
+    let mut keys = shard.read(&sql::keys(expected.keys())).await?;
+    columns::describe(shard, &mut keys).await?;
     let mut installation = Installation::read(shard, records.shard.as_ref()).await?;
     let modes = buffer::read_modes(shard, &records).await?;
     installation.read_registers(shard, modes.keys()).await?;

@@ -82,6 +82,12 @@ impl DatabaseNames {
             || (self.database_oid, self.relation_oid) == (other.database_oid, other.relation_oid)
     }
 
+    /// Returns whether these are the names of the same database on the same server, even if it was renamed.
+    pub(crate) fn is_database_of(&self, setup: &Setup) -> bool {
+        let server_id = self.server_and_name.split(' ').next();
+        server_id == Some(&setup.server_id) && self.database_oid == setup.database_oid
+    }
+
     pub(crate) fn has_relation(&self, oid: u32) -> bool {
         self.relation_oid == oid
     }

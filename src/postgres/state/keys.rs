@@ -11,7 +11,7 @@ pub(crate) type KeyPath = [String; 3];
 
 /// An integer column whose values are, or could be, generated. A sequence that belongs to no such
 /// column is listed like a table with its name, and without a column.
-#[derive(Debug, Clone, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Key {
     /// The qualified and quoted name of the table or partition.
     pub(crate) relation: String,
@@ -33,6 +33,21 @@ pub(crate) struct Key {
     pub(crate) other_owner: Option<String>,
     #[serde(flatten)]
     pub(crate) source: Source,
+    /// Whether the column is part of a foreign key, so that its ids come from another table.
+    #[serde(skip)]
+    pub(crate) is_reference: bool,
+    #[serde(skip)]
+    pub(crate) narrow_references: Vec<Reference>,
+    /// Whether only a scan of a large table finds the highest id.
+    #[serde(skip)]
+    pub(crate) needs_index: bool,
+}
+
+/// A column whose foreign key refers to a key of another type.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Reference {
+    pub(crate) max_value: u64,
+    pub(crate) name: String,
 }
 
 /// The way in which a key reaches its local sequence.
@@ -47,7 +62,7 @@ pub(crate) enum Binding {
 }
 
 /// The origin of a key's ids.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(tag = "source", rename_all = "snake_case")]
 pub(crate) enum Source {
     Highwater {
@@ -71,6 +86,7 @@ pub(crate) enum Source {
     Migrations,
     Extension,
     Function,
+    #[default]
     Application,
 }
 

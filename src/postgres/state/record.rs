@@ -62,7 +62,9 @@ pub(crate) struct SequenceRecord {
     pub(crate) cluster: Option<String>,
     pub(crate) settings: Option<SharedSettings>,
     pub(crate) mode: Option<Mode>,
-    /// The size of a native range, if the operator has chosen it.
+    /// The mark of the shared sequence at the latest `convert`. It covers the shards that are gone.
+    pub(crate) mark: Option<u64>,
+    /// The latest size of a native range that the operator has chosen for any key.
     pub(crate) range_size: Option<u64>,
     /// The keys whose defaults take their ids from it.
     pub(crate) keys: BTreeSet<KeyPath>,
@@ -106,11 +108,17 @@ pub(crate) struct NativeRange {
     pub(crate) first: u64,
     pub(crate) last: u64,
     pub(crate) increment: u64,
-    /// The size that was requested.
+    /// The number of its ids, including its free ends.
     pub(crate) size: u64,
     /// The shared sequence's mark at the end of the range.
     pub(crate) mark: u64,
     pub(crate) owner: DatabaseNames,
+    /// The number of the sequence that owns it. Release 0.8.0 has recorded only that of a table.
+    pub(crate) sequence_oid: Option<u32>,
+    /// The address of the database that owns it. Release 0.8.0 has recorded none.
+    pub(crate) address: Option<String>,
+    /// The size that the operator has chosen for this sequence, which the range may not have got.
+    pub(crate) chosen_size: Option<u64>,
 }
 
 impl LocalRecord {
@@ -148,10 +156,25 @@ impl NativeRange {
         [self.first, self.last]
     }
 
-    /// Returns whether this database has received the range, and not one that it is a copy of.
-    pub(crate) fn belongs_to(&self, setup: &Setup, keys: &[&Key]) -> bool {
-        keys.iter()
-            .any(|key| self.owner.matches(&setup.names(key.relation_oid)))
+    /// Returns whether this very sequence has received the range. Any other one may have been rewound,
+    /// or may have an original that still uses the range.
+    pub(crate) fn belongs_to(
+        &self,
+        setup: &Setup,
+        sequence: &LocalSequence,
+        keys: &[&Key],
+    ) -> bool {
+        let is_same_sequence = match self.sequence_oid {
+            Some(oid) => oid == sequence.oid,
+            None => keys.iter().any(|key| self.is_anchored_at(key)),
+        };
+        is_same_sequence && self.owner.is_database_of(setup)
+    }
+
+    /// Returns whether this database may be the range's owner, or its successor after `pg_upgrade` or a
+    /// restore in place.
+    pub(crate) fn may_belong_to(&self, setup: &Setup, key: &Key) -> bool {
+        self.owner.matches(&setup.names(key.relation_oid))
     }
 }
 
@@ -182,12 +205,15 @@ impl Records {
         expected
     }
 
-    /// Returns whether a sequence has the bounds of a recorded range.
-    pub(crate) fn has_range(&self, sequence: &LocalSequence) -> bool {
-        let locals = self.sequences.values().flat_map(|record| &record.locals);
-        locals
-            .filter_map(|it| it.range.as_ref())
-            .any(|range| range.confines(sequence))
+    /// Returns the record with the range whose bounds a sequence has.
+    pub(crate) fn with_range_of(&self, sequence: &LocalSequence) -> Option<&SequenceRecord> {
+        self.sequences.values().find(|record| {
+            let mut ranges = record
+                .locals
+                .iter()
+                .filter_map(|local| local.range.as_ref());
+            ranges.any(|range| range.confines(sequence))
+        })
     }
 
     /// Returns a sequence as it was before its cap, if it still has that cap.
@@ -218,6 +244,16 @@ impl SequenceRecord {
         // A sequence's name can be longer than an identifier.
         let hash = blake3::hash(self.name.as_bytes()).to_string();
         statement(&format!("{hash:.16}"), &Record::Sequence(self.clone()))
+    }
+
+    /// Returns the highest id that the local sequences could reach before their first ranges, or 0.
+    pub(crate) fn highest_local_id(&self) -> u64 {
+        // Only a sequence without a range starts that low.
+        let local = self.former_ranges.iter().filter(|[first, _]| *first <= 1);
+        let below_start = self
+            .settings
+            .map_or(0, |settings| settings.start.saturating_sub(1));
+        local.map(|[_, last]| *last).fold(below_start, u64::max)
     }
 
     /// Adds the record of a local sequence, or replaces the earlier one.

@@ -51,6 +51,11 @@ impl Survey {
         let present: BTreeSet<_> =
             (self.shared_keys().map(|(key, name)| table_of(key, name))).collect();
         let used: BTreeSet<_> = present.iter().map(|(_, name)| name).collect();
+        let counting = self
+            .keys
+            .iter()
+            .filter(|key| key.source.local_sequence().is_some());
+        let counting: BTreeSet<_> = counting.map(Key::owned_path).collect();
         for key in &mut self.keys {
             if let Source::Named(sequence) = &key.source
                 && self.ranges.contains_key(&sequence.oid)
@@ -68,9 +73,11 @@ impl Survey {
                 && !self.records.sequences.contains_key(&usual_name)
                 && !used.contains(&usual_name);
             let recorded = expected.get(&key.owned_path());
-            // The partitions of an identity have no default.
+            // The partitions of an identity have no default, also while it waits for its switch.
+            let may_have_identity =
+                |mode| mode == Some(Mode::Native) || counting.contains(&key.owned_path());
             let recorded =
-                recorded.filter(|(_, mode)| !(key.is_inherited && *mode == Some(Mode::Native)));
+                recorded.filter(|(_, mode)| !(key.is_inherited && may_have_identity(*mode)));
             let recorded = recorded.map(|(name, _)| name.clone());
             let sequence = recorded.or(is_orphan.then_some(usual_name));
             if let Some(sequence) = sequence.filter(|it| !present.contains(&table_of(key, it))) {
@@ -178,7 +185,7 @@ impl Survey {
     }
 
     pub(crate) fn has_own_range(&self) -> bool {
-        (self.native_keys()).any(|(key, (_, range))| range.belongs_to(&self.shard.setup, &[key]))
+        (self.native_keys()).any(|(key, (_, range))| range.may_belong_to(&self.shard.setup, key))
     }
 
     pub(crate) fn has_sequence(&self, relation: &str) -> bool {

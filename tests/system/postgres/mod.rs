@@ -24,6 +24,12 @@ async fn check_passes_after_a_major_upgrade() {
 }
 
 #[tokio::test]
+#[ignore = "tests another PostgreSQL: run scripts/test-release"]
+async fn native_range_is_renewed_after_a_major_upgrade_or_a_logical_move() {
+    assert_passes("test_native_owners.MajorMoves").await;
+}
+
+#[tokio::test]
 #[ignore = "extends the random damage: run scripts/test-release"]
 async fn check_fails_or_shards_work_after_each_kind_of_damage() {
     assert_passes("test_damage.EachDamage").await;
@@ -76,6 +82,8 @@ postgres_tests! {
     harmless_events_do_not_fail_check: "test_damage.HarmlessEvents",
     native_sequences_get_ranges: "test_native.Ranges",
     native_ranges_are_checked_and_renewed: "test_native.Defects",
+    native_range_has_one_owner_through_copies_and_rewinds: "test_native_owners.Events",
+    commands_claim_no_more_than_they_know: "test_native_owners.Claims",
     shards_return_to_their_own_sequences: "test_native.WayBack",
     shards_recover_a_new_cluster_under_load: "test_recovery.UnderLoad",
     shards_recover_a_restored_cluster: "test_recovery.RestoredCluster",

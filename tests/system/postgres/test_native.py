@@ -70,7 +70,7 @@ class Ranges(Native):
         first, last = shard.value(BOUNDS)
         self.assertAlmostEqual(last - first, (2**31 - MARGIN) // 128, delta=10)
 
-        self.assertIn("too few", self.cluster.convert(shard, "--range", 2**31, code=CONFLICT))
+        self.assertIn("too few", self.cluster.convert(shard, "--table", self.table, "--range", 2**31, code=CONFLICT))
         self.convert(shard, "--range", 100_000_000)
         first, last = shard.value(BOUNDS)
         self.assertAlmostEqual(last - first, 100_000_000, delta=10)
@@ -148,11 +148,10 @@ class Ranges(Native):
         self.assert_shared(*(shard.value("SELECT nextval('photos_free')") for shard in (first, second)))
         self.check(first, second)
 
-    def test_narrow_reference_is_an_obstacle_until_the_range_fits(self):
-        shards = [self.shard("CREATE TABLE likes (photo integer REFERENCES photos)") for _ in range(2)]
+    def test_ranges_fit_a_narrow_reference(self):
+        shards = [self.shard("CREATE TABLE likes (photo smallint REFERENCES photos)") for _ in range(2)]
 
-        self.assertIn("choose a smaller --range", self.cluster.convert(*shards, "--native", code=CONFLICT))
-        self.convert_natively(*shards, "--range", 10_000_000)
+        self.assertIn("because public.likes.photo refers to its key", self.cluster.convert(*shards, "--native"))
 
         for shard in shards:
             shard.run(f"INSERT INTO likes VALUES ({shard.insert()})")

@@ -301,14 +301,15 @@ class Refusals(Recovery):
         self.recover()
         self.assert_continues_above(mark)
 
-    def test_shard_that_is_gone_is_forgotten_with_the_option_in_the_hint(self):
+    def test_shard_that_is_gone_is_forgotten_with_the_options_in_the_hints(self):
         self.convert()
-        ids = self.lease_again(["shard1"])
+        ids = self.lease_again()
         self.replace_cluster()
         del self.shards[1]
         hint = re.search("--forget '.*'", self.cluster.convert(*self.shards, code=CONFLICT))[0]
 
-        self.cluster.convert(*self.shards, *shlex.split(hint))
+        self.assertIn("add --margin", self.cluster.convert(*self.shards, *shlex.split(hint), code=CONFLICT))
+        self.cluster.convert(*self.shards, *shlex.split(hint), "--margin", 1_000_000)
 
         self.assertGreater(min(self.lease_again(["shard1"])), max(ids))
         self.assertNotIn("shard2", self.check())
@@ -475,6 +476,28 @@ class RestoredCluster(Recovery):
         self.recover("--margin", "1000000")
 
         self.assertLess(max(self.insert()), 51_000_000)
+
+    def test_native_ranges_skip_nothing_while_the_restore_is_pending(self):
+        self.sql("CREATE TABLE photos (id serial PRIMARY KEY)")
+        self.cluster.convert(*self.shards, "--native")
+        self.back_up()
+        self.restore(floor=self.cluster.mark(SEQUENCE))
+        self.assertTrue(json.loads(self.cluster.cli("cluster", "status", "--json"))["restore"]["pending"])
+        mark = self.cluster.mark(SEQUENCE)
+
+        self.cluster.convert(*self.shards, "--renew", "--range", 1_000_000)
+
+        self.assertEqual(self.cluster.mark(SEQUENCE), mark + 2_000_000)
+
+    def test_new_cluster_covers_the_native_range_of_a_forgotten_shard(self):
+        self.sql("CREATE TABLE photos (id serial PRIMARY KEY)")
+        self.cluster.convert(*self.shards, "--native")
+        mark = self.cluster.mark(SEQUENCE)
+        self.replace_cluster()
+
+        self.cluster.convert(self.shards[0], "--forget", self.shards[1])
+
+        self.assertEqual(self.cluster.mark(SEQUENCE), mark)
 
     def test_suggested_advance_does_not_warn_about_an_integer_key(self):
         del self.shards[1]

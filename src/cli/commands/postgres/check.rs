@@ -52,7 +52,11 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
         note("problem", problem, output);
     }
     let shards = counted(surveys.len(), "shard");
-    let problems = counted(report.problems.len(), "problem");
+    let mut problems = counted(report.problems.len(), "problem");
+    if !report.unchecked_keys.is_empty() {
+        let keys = counted(report.unchecked_keys.len(), "key");
+        problems = format!("{problems}, but {keys} not covered");
+    }
     output.data(
         format_args!("{}{shards} checked: {problems}", table(&report.shards)),
         &report,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use highwater_common::sequence::SequenceName;
 use serde::Serialize;
 
-use super::{Shards, Tables, confirm, counted, note, printable};
+use super::{Shards, Tables, address, confirm, counted, note, printable};
 use crate::cli::args::{Connect, parse_duration};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output, Table};
@@ -58,7 +58,7 @@ pub(super) struct Args {
     /// Allow changes to a sequence that only databases outside this list use
     #[arg(long)]
     join: bool,
-    /// Stop expecting this shard, by the address in the warning; can be repeated
+    /// Stop expecting a shard at this address or URL; can be repeated
     #[arg(long, value_name = "ADDRESS")]
     forget: Vec<String>,
     /// The nodes' PostgreSQL listeners, as the shards reach them [default: those of a listed shard]
@@ -87,6 +87,9 @@ pub(super) struct Args {
     /// Ids in each native range [default: 10^12, or 1/128 of the remaining ones if that is less]
     #[arg(long, value_name = "N", conflicts_with_all = ["reserve", "max_age"])]
     range: Option<NonZeroU64>,
+    /// Give each native key a new range, such as after a failover that has lost commits
+    #[arg(long, conflicts_with_all = ["reserve", "max_age"])]
+    renew: bool,
     /// Ids to leave to the local sequences until their switch [default: up to 1000000]
     #[arg(long, value_name = "N")]
     margin: Option<NonZeroU64>,
@@ -107,8 +110,9 @@ pub(super) struct Args {
 }
 
 impl Args {
-    fn options(&self) -> Options {
-        Options {
+    fn options(&self) -> Result<Options, CliError> {
+        let forgotten = self.forget.iter().map(|text| recorded_address(text));
+        Ok(Options {
             wanted: Wanted {
                 selection: self.tables.selection(),
                 sequence: self.sequence.clone(),
@@ -119,7 +123,8 @@ impl Args {
                     .or(self.native.then_some(Mode::Native)),
                 range_size: self.range,
                 margin: self.margin,
-                forgotten: self.forget.clone(),
+                renews: self.renew,
+                forgotten: forgotten.collect::<Result<_, _>>()?,
             },
             listener: Listener {
                 nodes: self.listener.clone(),
@@ -133,8 +138,20 @@ impl Args {
             } else {
                 LastStep::Switch
             },
-        }
+        })
     }
+}
+
+/// Returns an address in the form that the shards record, which is `HOST:PORT/DATABASE`.
+fn recorded_address(text: &str) -> Result<String, CliError> {
+    let is_connection_string = text
+        .split([':', '/'])
+        .next()
+        .is_some_and(|start| start.contains('='));
+    if text.contains("://") || is_connection_string {
+        return Ok(address(text, "--forget")?.to_string());
+    }
+    Ok(text.to_owned())
 }
 
 /// The JSON output.
@@ -147,7 +164,7 @@ struct Outcome<'a> {
 
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let client = args.connect.client()?;
-    let options = args.options();
+    let options = args.options()?;
     // The lock comes first, because another run would outdate the survey.
     let _exclusion = if args.dry_run {
         None

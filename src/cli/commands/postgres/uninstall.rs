@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Shards, confirm, counted, printable};
+use super::{Shards, confirm, counted, note, printable};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output};
 use crate::postgres::read;
@@ -33,6 +33,10 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
     let shards = args.shards.connect().await?;
     let surveys = read::surveys(&shards).await?;
     uninstall::require_unused(&shards, &surveys).await?;
+    let warnings = uninstall::narrow_ranges(&surveys);
+    for warning in &warnings {
+        note("warning", warning, output);
+    }
     let count = counted(surveys.len(), "shard");
     if !args.yes {
         let effect = format!(
@@ -51,7 +55,7 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
     }
     output.data(
         format_args!("uninstalled from {count}"),
-        &json!({"uninstalled": surveys.len(), "tokens": tokens}),
+        &json!({"uninstalled": surveys.len(), "tokens": tokens, "warnings": warnings}),
     )?;
     Ok(Exit::Ok)
 }

@@ -1,0 +1,122 @@
+//! Tests of the sizes of ranges, in the order of the manual.
+
+use super::model::{BIGINT, INTEGER, Model, native, range_of, warnings};
+use crate::postgres::decide::Wanted;
+use crate::postgres::decide::range_size::WIDE_RANGE_IDS;
+
+const SMALLINT: u64 = (1 << 15) - 1;
+
+#[test]
+fn usual_size_follows_the_key_and_needs_no_warning() {
+    for (column_max, size) in [
+        (BIGINT, WIDE_RANGE_IDS),
+        (INTEGER, (INTEGER - 1_000_002) / 128),
+    ] {
+        let mut model = Model::new(column_max, &[1, 1]);
+
+        assert_eq!(warnings(&model.run(&native()).unwrap()), "[]");
+
+        assert_eq!(model.sizes(), [size; 2]);
+    }
+}
+
+#[test]
+fn many_sequences_share_a_quarter_with_the_margin() {
+    let mut model = Model::new(SMALLINT, &[40]);
+
+    let text = warnings(&model.run(&native()).unwrap());
+
+    assert!(text.contains("because 40 sequences share 25%"), "{text}");
+    assert!(
+        (SMALLINT / 5..=SMALLINT / 4 + 1).contains(&model.mark()),
+        "{model:?}"
+    );
+}
+
+#[test]
+fn narrow_reference_limits_the_ranges_but_not_the_sequence() {
+    for reference_max in [SMALLINT, INTEGER] {
+        let mut model = Model::new(BIGINT, &[1, 1]);
+        model.reference_max = Some(reference_max);
+
+        let text = warnings(&model.run(&native()).unwrap());
+
+        assert!(
+            text.contains("because items.order_id refers to its key"),
+            "{text}"
+        );
+        assert!(model.mark() < reference_max / 4);
+        model.reference_max = None;
+        model
+            .run(&Wanted {
+                renews: true,
+                ..native()
+            })
+            .unwrap();
+        assert_eq!(model.sizes(), [WIDE_RANGE_IDS; 2]);
+    }
+}
+
+#[test]
+fn large_request_is_reduced_once_unless_its_key_is_the_only_table() {
+    let mut model = Model::new(INTEGER, &[1, 1]);
+
+    let text = warnings(&model.run(&range_of(600_000_000, &[])).unwrap());
+    assert!(text.contains("--range 600000000 is reduced"), "{text}");
+    let mark = model.mark();
+    assert!(mark <= INTEGER / 4 + 1);
+
+    model.run(&range_of(600_000_000, &[])).unwrap();
+    assert_eq!(model.mark(), mark);
+
+    model.run(&range_of(600_000_000, &["orders"])).unwrap();
+    assert_eq!(model.sizes(), [600_000_000; 2]);
+}
+
+#[test]
+fn chosen_size_applies_to_its_own_renewals_and_enlarges_no_other_range() {
+    let mut model = Model::converted(INTEGER, &[2]);
+    model.run(&range_of(200_000_000, &["s0.orders"])).unwrap();
+    model.add_table(0);
+    model.add_shard(1);
+
+    model
+        .run(&Wanted {
+            renews: true,
+            ..native()
+        })
+        .unwrap();
+
+    let sizes = model.sizes();
+    assert_eq!(sizes[0], 200_000_000);
+    assert!(
+        sizes[1..].iter().all(|size| *size < INTEGER / 128),
+        "{sizes:?}"
+    );
+}
+
+#[test]
+fn new_shard_inherits_a_smaller_size() {
+    let mut model = Model::new(BIGINT, &[1]);
+    model.run(&range_of(1_000_000, &[])).unwrap();
+    model.add_shard(1);
+
+    let text = warnings(&model.run(&native()).unwrap());
+
+    assert_eq!(model.sizes(), [1_000_000; 2]);
+    assert!(text.contains("because an earlier --range"), "{text}");
+}
+
+#[test]
+fn smallest_ranges_exceed_the_budget_only_for_the_only_table() {
+    let mut model = Model::new(SMALLINT, &[400]);
+
+    let refusal = model.run(&native()).unwrap_err();
+
+    assert!(
+        refusal.hint.contains("select only this key with --table"),
+        "{refusal:?}"
+    );
+    model.run(&range_of(0, &["orders"])).unwrap();
+    assert_eq!(model.sizes(), [16; 400]);
+}
