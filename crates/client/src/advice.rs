@@ -59,7 +59,9 @@ fn connection_advice(failure: ConnectionFailure) -> &'static str {
         F::Refused => "no node is listening at this address: start one, or correct the address",
         F::UnknownHost => "check the host name and this machine's DNS configuration",
         F::LookupTimedOut => "check this machine's DNS servers, or raise the deadline",
-        F::NotAtLastAddress => "check this machine's DNS servers, and that the node is running",
+        F::NotAtLastAddress => {
+            "check that the node is running, and check this machine's DNS servers"
+        }
         F::TimedOut | F::NoRoute => {
             "check that the host is up and that no firewall blocks the port"
         }

@@ -60,7 +60,10 @@ impl Client {
         }
         match Box::pin(self.approve_last_address(attempt)).await {
             Ok(()) => self.exchange(&connections, attempt, facts).await,
-            Err(failure) => AttemptOutcome::not_connected(failure.message().to_owned()),
+            Err(reason) => AttemptOutcome::NotApplied {
+                reason,
+                retry_after: None,
+            },
         }
     }
 

@@ -79,7 +79,10 @@ impl Credentials {
         let Some(mut read) = self.start_read() else {
             return false;
         };
-        drop(timeout_at(deadline, read.changed()).await);
+        if timeout_at(deadline, read.changed()).await.is_err() {
+            let file = self.file.as_deref();
+            tracing::warn!(target: crate::LOG_TARGET, ?file, "the token file cannot be read in time");
+        }
         self.authorization().as_ref() != rejected
     }
 

@@ -19,8 +19,8 @@ use crate::connections::Connections;
 use crate::response::AttemptOutcome;
 use crate::{Client, NodeUrl, SetbackReason};
 
-/// The greatest age of addresses that a client uses if it knows no cluster to compare them with.
-/// For older ones, it waits for the lookup.
+/// The greatest age of addresses that a client uses without a probe. For older ones, a client that
+/// knows no cluster waits for the lookup.
 /// Test: `client_that_knows_no_cluster_uses_only_recent_addresses`.
 pub(crate) const UNPROBED_AGE_MAX: Duration = Duration::from_secs(60);
 
@@ -35,6 +35,13 @@ struct Probe {
     cluster: String,
 }
 
+/// The reason why an address has not passed its probe.
+enum Objection {
+    /// A node there belongs to another cluster, or rejects the token.
+    Disputed(SetbackReason),
+    Failed(SetbackReason),
+}
+
 impl Client {
     /// Prepares another connection for an attempt whose lookup has failed or is slow.
     ///
@@ -43,27 +50,42 @@ impl Client {
     pub(crate) async fn approve_last_address(
         &self,
         attempt: &Attempt<'_>,
-    ) -> Result<(), ConnectionFailure> {
+    ) -> Result<(), SetbackReason> {
         let shared = self.shared();
         let resolver = &shared.resolver;
         let host = attempt.node.host();
         let Some(last) = resolver.last_addresses(host) else {
             let failure = resolver.failure(host);
-            return Err(failure.unwrap_or(ConnectionFailure::UnknownHost));
+            return Err(not_connected(
+                failure.unwrap_or(ConnectionFailure::UnknownHost).message(),
+            ));
         };
         let cluster = (shared.fence.expected_cluster()).or_else(|| shared.nodes.learned_from());
+        let is_recent = last.at.elapsed() <= UNPROBED_AGE_MAX;
+        let port = attempt.node.port();
         let addresses = match cluster {
-            Some(cluster) => {
-                let found = self.find_cluster(&cluster, &last.addresses, attempt).await;
-                vec![found.ok_or(ConnectionFailure::NotAtLastAddress)?]
+            // DNS has confirmed the address since, so the cluster may have been restored under this name.
+            Some(_)
+                if is_recent
+                    && resolver
+                        .disputed_at(host, port)
+                        .is_some_and(|at| at < last.at) =>
+            {
+                last.addresses
             }
-            None if last.at.elapsed() <= UNPROBED_AGE_MAX => last.addresses,
+            Some(cluster) => vec![
+                self.find_cluster(&cluster, &last.addresses, attempt)
+                    .await?,
+            ],
+            None if is_recent => last.addresses,
             None => {
                 let ended = timeout_at(attempt.deadline, resolver.wait_for_lookup(host)).await;
-                return ended.map_err(|_elapsed| ConnectionFailure::LookupTimedOut);
+                return ended.map_err(|_elapsed| {
+                    not_connected(ConnectionFailure::LookupTimedOut.message())
+                });
             }
         };
-        resolver.approve(host, attempt.node.port(), addresses);
+        resolver.approve(host, port, addresses);
         Ok(())
     }
 
@@ -73,7 +95,10 @@ impl Client {
         cluster: &str,
         addresses: &[SocketAddr],
         attempt: &Attempt<'_>,
-    ) -> Option<SocketAddr> {
+    ) -> Result<SocketAddr, SetbackReason> {
+        let resolver = &self.shared().resolver;
+        let node = attempt.node;
+        let started = std::time::Instant::now();
         let mut probes = JoinSet::new();
         for &address in addresses {
             let probe = Probe {
@@ -84,26 +109,45 @@ impl Client {
                 deadline: attempt.deadline,
                 cluster: cluster.to_owned(),
             };
-            probes.spawn(async move { probe.passes().await.then_some(address) });
+            probes.spawn(async move { probe.run().await.map(|()| address) });
         }
-        while let Some(probed) = probes.join_next().await {
-            if let Ok(Some(address)) = probed {
-                return Some(address);
+        let mut reason = SetbackReason::Elapsed;
+        while let Some(Ok(probed)) = probes.join_next().await {
+            match probed {
+                Ok(address) => {
+                    resolver.set_dispute(node.host(), node.port(), None);
+                    return Ok(address);
+                }
+                Err(Objection::Failed(failure)) => reason = failure,
+                Err(Objection::Disputed(dispute)) => {
+                    resolver.set_dispute(node.host(), node.port(), Some(started));
+                    reason = dispute;
+                }
             }
         }
-        None
+        let detail = match reason {
+            // A node's own error explains more than the lookup does.
+            SetbackReason::Problem(_) => return Err(reason),
+            SetbackReason::NotConnected { cause } | SetbackReason::Lost { cause } => cause,
+            SetbackReason::Elapsed => "it did not respond in time".to_owned(),
+            SetbackReason::Foreign { status } => {
+                format!("another server responds there with HTTP {status}")
+            }
+        };
+        Err(not_connected(&format!(
+            "{}: {detail}",
+            ConnectionFailure::NotAtLastAddress.message()
+        )))
     }
 }
 
 impl Probe {
-    async fn passes(&self) -> bool {
+    async fn run(&self) -> Result<(), Objection> {
         let client = &self.client;
         let shared = client.shared();
-        let Ok(connections) =
-            Connections::to_address(self.address, client.deadline, &shared.security)
-        else {
-            return false;
-        };
+        let connections = Connections::to_address(self.address, client.deadline, &shared.security);
+        let connections =
+            connections.map_err(|error| Objection::Failed(not_connected(&error.to_string())))?;
         let attempt = Attempt {
             request: &identity_request(),
             node: &self.node,
@@ -113,22 +157,38 @@ impl Probe {
         };
         let facts = &mut ProblemFacts::default();
         match client.exchange(&connections, &attempt, facts).await {
-            AttemptOutcome::Success(response) => {
-                let identity = response.peek_body::<Identity>();
-                identity.is_some_and(|identity| identity.cluster == self.cluster)
-            }
+            AttemptOutcome::Success(response) => match response.peek_body::<Identity>() {
+                Some(identity) if identity.cluster == self.cluster => Ok(()),
+                Some(Identity { cluster, .. }) => Err(Objection::Disputed(not_connected(
+                    &format!("it belongs to cluster {cluster}"),
+                ))),
+                None => {
+                    let status = response.status().as_u16();
+                    Err(Objection::Failed(SetbackReason::Foreign { status }))
+                }
+            },
             // A proxy may forward only leases. The fence still checks each grant.
             AttemptOutcome::NotApplied {
                 reason: SetbackReason::Foreign { .. },
                 ..
-            } => true,
+            } => Ok(()),
             AttemptOutcome::Rejected(problem) if problem.status == UNAUTHENTICATED => {
                 // The next attempt uses the new token, if the file has one.
                 let rejected = self.authorization.as_ref();
                 shared.credentials.reload(rejected, self.deadline).await;
-                false
+                Err(Objection::Disputed(SetbackReason::Problem(problem)))
             }
-            _ => false,
+            AttemptOutcome::Rejected(problem) => {
+                Err(Objection::Failed(SetbackReason::Problem(problem)))
+            }
+            AttemptOutcome::NotApplied { reason, .. } | AttemptOutcome::Unknown { reason, .. } => {
+                Err(Objection::Failed(reason))
+            }
         }
     }
+}
+
+fn not_connected(cause: &str) -> SetbackReason {
+    let cause = cause.to_owned();
+    SetbackReason::NotConnected { cause }
 }

@@ -41,6 +41,8 @@ struct Host {
     last: Option<Found>,
     /// The last addresses that connections may use, by port. Each port can lead to another cluster.
     approved: BTreeMap<u16, Found>,
+    /// The start of the latest probe, by port, if it has found a node that may be of another cluster.
+    disputes: BTreeMap<u16, Instant>,
     /// The number of attempts that got no response in time. Each one moves another address to the front.
     timeouts: usize,
 }
@@ -111,7 +113,10 @@ impl Resolver {
         let host = hosts.entry(name.to_owned()).or_default();
         let approved = host.approved.get(&port).filter(|found| found.is_recent());
         let mut addresses = match (found, approved) {
-            (Ok(addresses), _) => addresses,
+            (Ok(addresses), _) => {
+                host.disputes.remove(&port);
+                addresses
+            }
             (Err(_), Some(approved)) => approved.addresses.clone(),
             (Err(fault), None) => {
                 let name = name.to_owned();
@@ -146,6 +151,17 @@ impl Resolver {
     pub(crate) fn approve(&self, name: &str, port: u16, addresses: Vec<SocketAddr>) {
         if let Some(host) = self.hosts().get_mut(name) {
             host.approved.insert(port, Found::now(addresses));
+        }
+    }
+
+    pub(crate) fn disputed_at(&self, name: &str, port: u16) -> Option<Instant> {
+        self.hosts().get(name)?.disputes.get(&port).copied()
+    }
+
+    pub(crate) fn set_dispute(&self, name: &str, port: u16, at: Option<Instant>) {
+        if let Some(host) = self.hosts().get_mut(name) {
+            host.disputes.remove(&port);
+            host.disputes.extend(at.map(|at| (port, at)));
         }
     }
 

@@ -27,9 +27,9 @@ macro_rules! failures {
                 }
             }
 
-            /// Returns the failure that has this message, if any.
+            /// Returns the failure that has this message, if any. A detail may follow after a colon.
             pub fn from_message(message: &str) -> Option<Self> {
-                match message {
+                match message.split_once(": ").map_or(message, |(start, _)| start) {
                     $($message => Some(Self::$variant),)+
                     _ => None,
                 }
@@ -42,7 +42,7 @@ failures! {
     Refused = "connection refused",
     UnknownHost = "the host name does not resolve in DNS",
     LookupTimedOut = "the DNS lookup timed out",
-    NotAtLastAddress = "its DNS lookup fails or is slow, and it was not found at its last known address",
+    NotAtLastAddress = "its DNS lookup fails or is slow, and its last known address fails too",
     TimedOut = "the connection timed out",
     NoRoute = "no route to the host",
     NoResponse = "it sent no HTTP response",

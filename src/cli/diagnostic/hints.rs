@@ -68,7 +68,9 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
             "check the host name in --url or HIGHWATER_URL, and this machine's DNS servers"
         }
         F::LookupTimedOut => "check this machine's DNS servers, or raise --timeout",
-        F::NotAtLastAddress => "check this machine's DNS servers, and that the node is running",
+        F::NotAtLastAddress => {
+            "check that the node is running, and check this machine's DNS servers"
+        }
         F::TimedOut | F::NoRoute => {
             "check the address in --url, that the host is up, and that no firewall blocks the port"
         }

@@ -7,7 +7,6 @@ use super::*;
 use crate::last_address::UNPROBED_AGE_MAX;
 
 const NAME: &str = "localhost";
-const NOT_AT_LAST_ADDRESS: &str = "was not found at its last known address";
 
 /// Returns a grant that closes its connection, so that the next call needs an address.
 fn granted_once(first: u64) -> Reply {
@@ -24,6 +23,12 @@ fn named_client(deadline: Duration) -> Client {
 fn answer(client: &Client, addresses: &[SocketAddr]) {
     let complete = client.shared().resolver.start_for_test(NAME);
     complete(addresses, Instant::now() + DEADLINE_MAX);
+}
+
+/// Ends a lookup too late for any connection, and starts another that hangs while the result exists.
+fn answer_late(client: &Client, addresses: &[SocketAddr]) -> impl Sized + use<> {
+    client.shared().resolver.start_for_test(NAME)(addresses, Instant::now());
+    hang(client)
 }
 
 /// Starts a lookup, which hangs for as long as the result exists.
@@ -85,21 +90,43 @@ async fn fresh_answer_wins_and_needs_no_probe() {
 
 #[tokio::test]
 async fn last_address_of_another_cluster_or_service_gets_no_lease() {
-    for identity in [
-        member_of("other", 2),
-        http_reply(200, "a web page"),
-        rejected(401, "unauthenticated"),
+    for (identity, cause) in [
+        (
+            member_of("other", 2),
+            "last known address fails too: it belongs to cluster other",
+        ),
+        (
+            http_reply(200, "a web page"),
+            "another server responds there",
+        ),
+        (
+            rejected(401, "unauthenticated"),
+            "the detail of unauthenticated",
+        ),
     ] {
         let other = Stub::start([granted_once(4)]).await;
         other.reply_to_probes([identity]);
-        let client = running_client(&[other.address]).await;
-        let _lookup = hang(&client);
+        let client = running_client(&[]).await;
+        let _lookup = answer_late(&client, &[other.address]);
 
         let error = failed_lease(&client).await;
 
-        assert!(error.why().ends_with(NOT_AT_LAST_ADDRESS), "{error}");
+        assert!(error.why().contains(cause), "{error}");
         assert_eq!(other.requests(), [""; 0]);
     }
+}
+
+#[tokio::test]
+async fn late_answer_that_confirms_the_address_of_another_cluster_is_used() {
+    let restored = Stub::start([granted_once(4)]).await;
+    restored.reply_to_probes([member_of("restored", 2)]);
+    let client = running_client(&[]).await;
+    let _lookup = answer_late(&client, &[restored.address]);
+    failed_lease(&client).await;
+
+    let _lookup = answer_late(&client, &[restored.address]);
+
+    assert_eq!(lease(&client).await.unwrap().first(), 4);
 }
 
 #[tokio::test]
@@ -109,8 +136,8 @@ async fn only_the_last_address_that_passes_is_used() {
     let other = Stub::start([granted_once(100)]).await;
     other.reply_to_probes([member_of("other", 2)]);
     let own = Stub::start([granted_once(4)]).await;
-    let client = running_client(&[frozen.address, other.address, own.address]).await;
-    answer(&client, &[]);
+    let client = running_client(&[]).await;
+    let _lookup = answer_late(&client, &[frozen.address, other.address, own.address]);
 
     assert_eq!(lease(&client).await.unwrap().first(), 4);
 
