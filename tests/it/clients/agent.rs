@@ -11,8 +11,8 @@ use highwater_common::isolation::isolated_command;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::tempdir;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use crate::support::agent::Agent;
@@ -174,7 +174,7 @@ async fn shutdown_does_not_wait_for_partial_request() {
 }
 
 /// Sends a request on an open connection, and returns whether the agent responds.
-async fn responds(connection: &mut TcpStream) -> bool {
+async fn responds(connection: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> bool {
     let request = b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n";
     // The agent may have closed the connection.
     connection.write_all(request).await.ok();
@@ -208,6 +208,48 @@ async fn idle_connections_are_evicted_only_near_the_hard_limit_on_open_files() {
     assert_eq!(agent.next("p", 1).await, [1]);
     assert!(!responds(&mut idle[1]).await);
     assert!(responds(&mut idle[149]).await);
+    let (log, _) = agent.stop().await;
+    assert_eq!(log.matches("closing idle connections").count(), 1, "{log}");
+}
+
+#[tokio::test]
+async fn slow_reader_of_a_long_response_is_not_evicted() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let socket = directory.path().join("agent.sock");
+    let wrapper = ["sh", "-c", "ulimit -n 64; exec \"$@\"", "sh"].map(str::to_owned);
+    let url = &cluster.urls()[0];
+    let arguments = [
+        "agent",
+        "--socket",
+        socket.to_str().unwrap(),
+        "--timeout",
+        "60s",
+        "--url",
+        url,
+    ];
+    let _agent = Agent::run(wrapped_command(&wrapper, arguments)).await;
+    let mut reader = UnixStream::connect(&socket).await.unwrap();
+    let request = b"POST /v1/sequences/p/next?count=100000 HTTP/1.0\r\naccept: text/plain\r\n\r\n";
+    reader.write_all(request).await.unwrap();
+    timeout(WAIT_TIMEOUT, reader.read_u8())
+        .await
+        .unwrap()
+        .unwrap();
+
+    let mut others = Vec::new();
+    for _ in 0..64 {
+        let mut other = UnixStream::connect(&socket).await.unwrap();
+        assert!(responds(&mut other).await);
+        others.push(other);
+    }
+
+    let mut rest = String::new();
+    timeout(WAIT_TIMEOUT, reader.read_to_string(&mut rest))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(rest.lines().last(), Some("100000"));
 }
 
 #[tokio::test]

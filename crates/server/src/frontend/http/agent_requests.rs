@@ -26,7 +26,7 @@ use super::extract::{Timeout, read, routed_name};
 use super::headers::RequestId;
 use crate::frontend::net::connections::Connections;
 use crate::frontend::net::http1::{WatchedBody, serve_connection};
-use crate::frontend::net::stream::TrackedStream;
+use crate::frontend::net::stream::{SlowReader, TrackedStream};
 use crate::tasks::Tasks;
 
 impl From<ApiError> for Box<Problem> {
@@ -35,14 +35,18 @@ impl From<ApiError> for Box<Problem> {
     }
 }
 
-/// The part of the limit on open files that callers cannot use, so that the agent can still connect
-/// to the cluster.
-const RESERVED_FILES_DIVISOR: u64 = 4;
+/// Callers cannot use this fraction of the limit on open files, so that the agent can still connect to
+/// the cluster.
+const RESERVED_FILES_DIVISOR: u64 = 16;
+const RESERVED_FILES_MIN: u64 = 32;
 
 /// Returns the maximum number of connections from callers. A further one evicts an idle one.
 fn connections_max() -> usize {
     let files = open_files_limit().unwrap_or(u64::MAX);
-    usize::try_from(files - files / RESERVED_FILES_DIVISOR).unwrap_or(usize::MAX)
+    let reserved = (files / RESERVED_FILES_DIVISOR)
+        .max(RESERVED_FILES_MIN)
+        .min(files / 2);
+    usize::try_from(files - reserved).unwrap_or(usize::MAX)
 }
 
 /// Serves `router` until `closing` is cancelled, then finishes the requests in flight.
@@ -50,10 +54,19 @@ fn connections_max() -> usize {
 /// A connection has no timeouts. A local program may keep it for hours, or read a long list of ids
 /// as slowly as it uses them.
 pub async fn serve(mut listener: impl Listener, router: Router, closing: CancellationToken) {
-    let connections = Connections::with_limit(connections_max());
+    let limit = connections_max();
+    let connections = Connections::with_limit(limit);
+    let mut has_warned = false;
     let tasks = Tasks::default();
     while let Some((stream, _)) = closing.run_until_cancelled(listener.accept()).await {
-        let Ok(stream) = TrackedStream::admit(stream, &connections, Duration::MAX) else {
+        if !has_warned && connections.is_full() {
+            has_warned = true;
+            tracing::warn!(
+                limit,
+                "closing idle connections, because too many are open; raise the hard limit on open files"
+            );
+        }
+        let Ok(stream) = TrackedStream::admit(stream, &connections, SlowReader::Wait) else {
             continue;
         };
         let router = router.clone();

@@ -82,6 +82,10 @@ impl Connections {
         }
     }
 
+    pub(crate) fn is_full(&self) -> bool {
+        self.shared.max <= self.shared.open().len()
+    }
+
     /// Admits a new connection, evicting an idle one at the limit. Returns `None` if all
     /// connections are busy.
     pub(super) fn open(&self) -> Option<ConnectionPermit> {
@@ -206,6 +210,7 @@ impl Drop for ConnectionPermit {
 }
 
 /// Keeps a connection from being evicted while it has a request in flight.
+#[derive(Debug)]
 pub(crate) struct BusyGuard {
     permit: Arc<ConnectionPermit>,
 }

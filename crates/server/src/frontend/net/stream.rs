@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 
-use super::connections::{ConnectionPermit, Connections};
+use super::connections::{BusyGuard, ConnectionPermit, Connections};
 
 /// How long a write may stall because the client is not reading.
 /// Test: `unread_response_times_out`.
@@ -22,17 +22,32 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct TrackedStream<S = TcpStream> {
     stream: S,
-    write_timeout: Duration,
-    /// The write timeout. It runs only while a write is blocked.
-    stalled: Option<Pin<Box<Sleep>>>,
+    slow_reader: SlowReader,
+    stalled: Option<Stall>,
     permit: Arc<ConnectionPermit>,
+}
+
+/// The treatment of a client that stops reading its response.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SlowReader {
+    /// The connection closes after `WRITE_TIMEOUT`, or sooner if it is evicted.
+    Disconnect,
+    /// The connection counts as busy, however long the client takes.
+    Wait,
+}
+
+/// The state of a blocked write.
+#[derive(Debug)]
+enum Stall {
+    Timed(Pin<Box<Sleep>>),
+    Busy { _guard: BusyGuard },
 }
 
 impl TrackedStream {
     /// Admits a new connection to a node. Fails if all of `connections` are busy.
     pub(crate) fn new(stream: TcpStream, connections: &Connections) -> io::Result<Self> {
         stream.set_nodelay(true)?;
-        Self::admit(stream, connections, WRITE_TIMEOUT)
+        Self::admit(stream, connections, SlowReader::Disconnect)
     }
 
     /// Returns the first byte without consuming it.
@@ -56,13 +71,13 @@ impl<S> TrackedStream<S> {
     pub(crate) fn admit(
         stream: S,
         connections: &Connections,
-        write_timeout: Duration,
+        slow_reader: SlowReader,
     ) -> io::Result<Self> {
         let permit = connections.open();
         let permit = permit.ok_or_else(|| io::Error::other("too many connections"))?;
         Ok(Self {
             stream,
-            write_timeout,
+            slow_reader,
             stalled: None,
             permit: Arc::new(permit),
         })
@@ -86,9 +101,15 @@ impl<S> TrackedStream<S> {
         if self.permit.poll_evicted(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        let timer = self
-            .stalled
-            .get_or_insert_with(|| Box::pin(sleep(self.write_timeout)));
+        let stall = self.stalled.get_or_insert_with(|| match self.slow_reader {
+            SlowReader::Disconnect => Stall::Timed(Box::pin(sleep(WRITE_TIMEOUT))),
+            SlowReader::Wait => Stall::Busy {
+                _guard: Arc::clone(&self.permit).mark_busy(),
+            },
+        });
+        let Stall::Timed(timer) = stall else {
+            return Poll::Pending;
+        };
         timer
             .as_mut()
             .poll(context)
