@@ -98,6 +98,7 @@ pub(crate) async fn run(
     warnings.extend(split_tables(surveys, selection));
     warnings.extend(comparison.peers.unrecorded(surveys));
     warnings.extend(comparison.sequences.iter().filter_map(mixed_settings));
+    warnings.extend(comparison.sequences.iter().filter_map(unrecorded_range));
     let attempts = each(shards.iter().zip(surveys), async |(shard, survey)| {
         let tables = Tables::converted(survey, selection);
         Ok(try_link(shard, survey, &tables, &cluster).await)
@@ -153,11 +154,11 @@ fn keys_without_default<'a>(unchecked: impl Iterator<Item = &'a Key>) -> Option<
     }
     Some(Finding::new(
         format!(
-            "the application chooses the ids of these keys, so they may repeat across shards: {list}"
+            "these keys have no default, so the check cannot know whether their ids repeat across shards: {list}"
         ),
         format!(
-            "if a key's ids are unique, add --skip for its table; if they may repeat, mark the table as in \
-             COMMENT ON TABLE {example} IS 'highwater: local';"
+            "if a key's ids come from a converted sequence or are unique otherwise, add --skip for its table; only \
+             if they may repeat, mark the table as in COMMENT ON TABLE {example} IS 'highwater: local';"
         ),
     ))
 }
@@ -266,6 +267,19 @@ fn empty_reserves<'a>(buffers: impl Iterator<Item = &'a Buffer>) -> Option<Findi
     let hint = "a restart empties the reserves, so schedule CALL highwater.fill_reserves(); after \
         `convert` has installed it; see docs/guide/shards.md#cover-an-outage";
     Some(Finding::new(what, hint))
+}
+
+/// Returns a warning if a shard has got a range while another one was not listed.
+fn unrecorded_range(sequence: &PlannedSequence<'_>) -> Option<Finding> {
+    let group = &sequence.group;
+    let highest = group
+        .locals()
+        .filter_map(|(_, local)| Some(local.range?.mark))
+        .max()?;
+    let mut parts = group.parts.iter();
+    let behind = parts.find(|part| part.recorded_mark().is_some_and(|mark| mark < highest))?;
+    let what = "this shard has not recorded the newest range of another, so a recovery could omit that range";
+    Some(Finding::new(what, CONVERT_HINT).on(behind.shard()))
 }
 
 /// Returns a warning if only some shards limit the age of a sequence's ids.

@@ -217,24 +217,32 @@ impl Assignment<'_> {
     async fn grant_up_to(&self, to: u64) -> Result<AdvancedBody, Error> {
         let changes = self.client.changes(Run::Real);
         match changes.grant_up_to(self.name, to).await {
-            // An earlier release knows only the advance that a pending restore extends.
-            Err(error) if has_code(&error, ProblemCode::InvalidQuery) => {}
-            granted => return Ok(granted?),
+            // The nodes run an earlier release. `require_exact_advance` has ruled out a pending restore.
+            Err(error) if has_code(&error, ProblemCode::InvalidQuery) => {
+                Ok(changes.advance(self.name, to).await?)
+            }
+            granted => Ok(granted?),
         }
-        if self
-            .client
-            .cluster_status()
-            .await?
-            .restore
-            .is_some_and(|restore| restore.pending)
-        {
-            return Err(Finding::new(
-                "a restore is pending, so nodes of an earlier release would skip ids after each range",
-                "upgrade the nodes; or create the missing sequences, run `highwater cluster finish-restore`, \
-                 and run the command again",
-            )
-            .into());
-        }
-        Ok(changes.advance(self.name, to).await?)
     }
+}
+
+/// Fails if a pending restore would skip ids after each range, as it does on nodes before release 0.9.0.
+pub(super) async fn require_exact_advance(
+    client: &Client,
+    name: &SequenceName,
+) -> Result<(), Error> {
+    let tried = client.changes(Run::Dry).grant_up_to(name, 0).await;
+    if !tried.is_err_and(|error| has_code(&error, ProblemCode::InvalidQuery)) {
+        return Ok(());
+    }
+    let restore = client.cluster_status().await?.restore;
+    if !restore.is_some_and(|restore| restore.pending) {
+        return Ok(());
+    }
+    Err(Finding::new(
+        "a restore is pending, so nodes of an earlier release would skip ids after each range",
+        "upgrade the nodes; or create the missing sequences, run `highwater cluster finish-restore`, and run \
+         the command again",
+    )
+    .into())
 }

@@ -102,6 +102,7 @@ async fn write_records(
     let peers = &plan.comparison.peers;
     let record = ShardRecord {
         id: peers.id_of(shard),
+        location: Some(shard.setup.location()),
         peers: peers.of(shard),
         prefix: options.wanted.prefix(plan.surveys),
         release: RELEASE.to_owned(),

@@ -62,6 +62,15 @@ pub(crate) struct Decision {
     pub(crate) warnings: Vec<Finding>,
 }
 
+/// The effect of new keys on the mark of a sequence that exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    None,
+    /// The mark already covers their ids, as it does after an import, so it rises only by the margin.
+    Margin,
+    Advance,
+}
+
 /// The way in which the keys get their ids.
 #[derive(Debug)]
 pub(crate) enum Supply {
@@ -206,10 +215,15 @@ impl Group<'_> {
             Some(mode) if is_requested || settings.time.is_some() => Supply::Reconfigured(mode),
             Some(mode) => Supply::Buffered(mode),
         };
-        // A range advances the sequence too.
-        let effect = match &supply {
-            Supply::Native(ranges) if ranges.count > 0 => Change::Advance,
-            _ => change,
+        let takes_ranges = matches!(&supply, Supply::Native(ranges) if ranges.count > 0);
+        let effect = if takes_ranges {
+            Effect::Advance
+        } else if change != Change::Advance {
+            Effect::None
+        } else if old_high >= Some(usage.highest_id()) {
+            Effect::Margin
+        } else {
+            Effect::Advance
         };
         warnings.extend(self.test_ownership(&usage, found, effect, wanted)?);
         warnings.extend(self.unmet_margin(&limits, wanted.margin));
@@ -241,7 +255,7 @@ impl Group<'_> {
         &self,
         usage: &Usage,
         found: Option<&SequenceStatusBody>,
-        change: Change,
+        effect: Effect,
         wanted: &Wanted,
     ) -> Result<Option<Finding>, Finding> {
         let name = &self.name;
@@ -266,19 +280,26 @@ impl Group<'_> {
             return Ok(Some(unlisted));
         }
         let max_value = value(found.max_value);
-        let effect = if change == Change::Advance {
+        let harm = if effect == Effect::Advance {
             "advance it permanently".to_owned()
         } else if max_value < usage.max_value() {
             format!("inherit its lower maximum of {max_value}")
+        } else if effect == Effect::Margin {
+            return Ok(Some(Finding::new(
+                format!(
+                    "the sequence {name} has already granted ids, and these keys will advance it permanently"
+                ),
+                "if it belongs to another application, add --prefix, such as --prefix billing.",
+            )));
         } else {
             return Ok(Some(unlisted));
         };
         Err(Finding::new(
             format!(
-                "only workers or databases that are not listed use the sequence {name}, and these keys would {effect}"
+                "the sequence {name} is in use, but not by a listed shard, and these keys would {harm}"
             ),
-            "if they take ids for the same table, list those shards or add --join; for another \
-             application, add --prefix, such as --prefix billing.",
+            "if it is meant for the same table, list its shards or add --join; for another application, \
+             add --prefix, such as --prefix billing.",
         ))
     }
 

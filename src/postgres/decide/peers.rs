@@ -18,8 +18,8 @@ pub(crate) struct Peers {
     listed: BTreeMap<String, String>,
     /// The same for the recorded shards that are not listed.
     unlisted: BTreeMap<String, String>,
-    /// Whether the operator has given up a recorded shard.
-    pub(crate) has_forgotten_shard: bool,
+    /// Whether a recorded shard is forgotten, or another database has replaced it.
+    pub(crate) has_lost_shard: bool,
     /// The addresses to forget that no record has.
     unknown: Vec<String>,
 }
@@ -47,21 +47,22 @@ impl Peers {
 
         let records = surveys.iter().filter_map(|it| it.records.shard.as_ref());
         let mut unlisted: BTreeMap<_, _> = records.flat_map(|it| it.peers.clone()).collect();
+        unlisted.retain(|id, _| !listed.contains_key(id));
+        let recorded_count = unlisted.len();
         // A database at the address of a recorded shard has replaced it.
         let addresses = BTreeSet::from_iter(listed.values());
-        unlisted.retain(|id, address| !listed.contains_key(id) && !addresses.contains(address));
+        unlisted.retain(|_, address| !addresses.contains(address));
         if let Some(address) = forgotten.iter().find(|it| addresses.contains(it)) {
             let what = format!("{address} is listed, and also passed to --forget");
             return Err(Finding::new(what, "remove one of them"));
         }
-        let has_forgotten_shard = unlisted.values().any(|address| forgotten.contains(address));
         unlisted.retain(|_, address| !forgotten.contains(address));
         let recorded: BTreeSet<_> = surveys.iter().flat_map(recorded_addresses).collect();
         let unknown = forgotten
             .iter()
             .filter(|address| !recorded.contains(address));
         Ok(Self {
-            has_forgotten_shard,
+            has_lost_shard: unlisted.len() < recorded_count || surveys.iter().any(is_restored),
             unknown: unknown.cloned().collect(),
             ids,
             listed,
@@ -111,10 +112,21 @@ impl Peers {
         self.unknown.iter().map(|address| {
             Finding::new(
                 format!("--forget has no effect for {address}, because no listed shard has recorded that address"),
-                "pass the address as the warning about that shard has it",
+                "if it is already forgotten, remove the flag; otherwise copy the address from the warning about that shard",
             )
         })
     }
+}
+
+/// Returns whether a database has taken the name and the records of a shard since the last `convert`.
+fn is_restored(survey: &Survey) -> bool {
+    let recorded = survey
+        .records
+        .shard
+        .as_ref()
+        .and_then(|record| record.location.as_ref());
+    survey.is_original
+        && recorded.is_some_and(|location| *location != survey.shard.setup.location())
 }
 
 pub(crate) fn forget_hint(address: &str) -> String {

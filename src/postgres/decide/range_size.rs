@@ -204,14 +204,15 @@ impl<'a> Room<'a> {
     /// Returns a warning if a size that the operator has chosen becomes `largest`.
     fn reduction_warning(&self, sizes: &Sizes, largest: u64) -> Option<Finding> {
         let size = sizes.all(self.group).max()?;
+        let subject = sizes.requested.map_or("the earlier --range", |_| "--range");
         (sizes.requested.is_some() || size > self.usual_size()).then(|| {
             Finding::new(
                 format!(
-                    "--range {size} is reduced to {largest} for {}, because one run takes at most 25% of a \
+                    "{subject} {size} is reduced to {largest} for {}, because one run takes at most 25% of a \
                      key's remaining ids",
                     self.group.name
                 ),
-                "to take more, select only this key with --table, and pass --range",
+                "to take more, pass --range, and select only this key with --table, by its table or its sequence",
             )
         })
     }
@@ -234,7 +235,7 @@ impl<'a> Room<'a> {
                     .map(because),
             );
         }
-        if size < SMALL_RANGE_IDS {
+        if size < SMALL_RANGE_IDS && warnings.is_empty() {
             let hint = "if a shard may use more before the next `convert`, choose a larger --range";
             warnings.push(Finding::new(what, hint));
         }

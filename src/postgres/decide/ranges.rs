@@ -46,7 +46,7 @@ impl Display for Defect {
             Self::BoundsLost => f.write_str("has lost the bounds of its range"),
             Self::Overlaps => f.write_str("shares its range with another sequence"),
             Self::Copied => f.write_str(
-                "has the range of the database that this one is a copy of, or has replaced through a \
+                "has the range of another database: this one is a copy of it, or has replaced it through a \
                  restore, a move or pg_upgrade"),
             Self::Behind => f.write_str("is below a stored id of its range"),
             Self::Low { percent_left } => write!(f, "has only {percent_left}% of its range left"),

@@ -43,7 +43,7 @@ impl Reading {
 impl PlannedSequence<'_> {
     /// Returns whether a recovery covers a shard that is gone. Only `convert` gives a native shard
     /// more ids, so the others have recorded a mark above them. A buffer leases at any time.
-    pub(crate) fn covers_forgotten_shards(&self) -> bool {
+    pub(crate) fn covers_lost_shards(&self) -> bool {
         let has_mark = |part: &Part<'_>| part.recorded_mark().is_some();
         let parts = &self.group.parts;
         self.decision.is_native()

@@ -235,7 +235,7 @@ impl<'a> Comparison<'a> {
             .any(|it| it.decision.lost_grants.is_some())
         {
             self.require_all_shards();
-            self.require_margin_for_forgotten_shards(wanted);
+            self.require_margin_for_lost_shards(wanted);
         }
         Ok(())
     }
@@ -281,17 +281,17 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    fn require_margin_for_forgotten_shards(&mut self, wanted: &Wanted) {
-        if !self.peers.has_forgotten_shard || wanted.margin.is_some() {
+    fn require_margin_for_lost_shards(&mut self, wanted: &Wanted) {
+        if !self.peers.has_lost_shard || wanted.margin.is_some() {
             return;
         }
         let mut recovered =
             (self.sequences.iter()).filter(|sequence| sequence.decision.lost_grants.is_some());
-        if !recovered.all(PlannedSequence::covers_forgotten_shards) {
+        if !recovered.all(PlannedSequence::covers_lost_shards) {
             self.obstacles.push(Finding::new(
-                "a forgotten shard may have had higher ids than the listed ones, and the cluster has lost them",
-                "add --margin N, where N exceeds the ids that it could have taken since the last `convert`; see \
-                 docs/reference/shards.md#recovery",
+                "a shard is forgotten or was restored, and it may have had higher ids than the listed ones show",
+                "add --margin N, where N exceeds the ids that it could have leased since the last `convert`, or \
+                 the native ranges that release 0.8.0 has given it; see docs/reference/shards.md#recovery",
             ));
         }
     }
@@ -428,8 +428,8 @@ fn unbinding_hint(key: &Key, sequence: &LocalSequence, record: &SequenceRecord) 
     }
     let column = identifier(&key.column);
     format!(
-        "omit the second statement to keep its large ids, and run {unbind} SELECT setval('{}', \
-         greatest(max({column}), 0)::bigint + {}, false) FROM {} WHERE {column} <= {highest_id};",
+        "run {unbind} SELECT setval('{}', greatest(max({column}), 0)::bigint + {}, false) FROM {} \
+         WHERE {column} <= {highest_id}; to keep its large ids, omit the second statement",
         relation.replace('\'', "''"),
         sequence.increment,
         key.relation

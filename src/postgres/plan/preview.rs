@@ -167,7 +167,7 @@ impl PlannedSequence<'_> {
                 sequence.relation, decision.limits.first_id
             ),
             format!(
-                "it may number invoices or other documents; {}",
+                "that is right if its values are keys, but not if it numbers invoices or other documents; {}",
                 sequence.mark_hint()
             ),
         ))

@@ -46,7 +46,7 @@ pub(super) async fn describe(shard: &Shard, keys: &mut [Key]) -> Result<(), Erro
                     column,
                     name,
                     max_value,
-                } if *column == key.column => {
+                } if *column == key.column && *max_value < key.max_value => {
                     key.narrow_references.push(Reference {
                         max_value: *max_value,
                         name: name.clone(),

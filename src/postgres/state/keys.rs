@@ -43,7 +43,7 @@ pub(crate) struct Key {
     pub(crate) needs_index: bool,
 }
 
-/// A column whose foreign key refers to a key of another type.
+/// A column whose foreign key refers to a wider key, directly or through other keys.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Reference {
     pub(crate) max_value: u64,

@@ -39,6 +39,8 @@ pub(crate) enum Record {
 pub(crate) struct ShardRecord {
     /// The name under which the other shards record this one.
     pub(crate) id: String,
+    /// The numbers of its server and its database. They differ in a database that has replaced it.
+    pub(crate) location: Option<String>,
     /// The address of each other shard that `convert` has listed with this one, by its id.
     pub(crate) peers: BTreeMap<String, String>,
     /// The start of the names of new sequences.

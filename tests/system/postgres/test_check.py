@@ -331,7 +331,8 @@ class Sharing(Reports):
 
         self.assertIn(f"{gone.name} was converted with these shards", obstacle["what"])
         self.assertNotIn(self.sequence, self.cluster.cli("sequence", "list"))
-        (planned,) = self.convert(kept, *shlex.split(re.search("--forget .*", obstacle["hint"])[0]))["sequences"]
+        forget = shlex.split(re.search("--forget .*", obstacle["hint"])[0])
+        (planned,) = self.convert(kept, *forget, "--margin", 1_000_000)["sequences"]
         self.assertEqual(planned["cluster_change"], "recreate")
         self.cluster.postgres("discard", kept)
         self.assert_shared(kept.insert(), above=before)

@@ -156,6 +156,14 @@ class Ranges(Native):
         for shard in shards:
             shard.run(f"INSERT INTO likes VALUES ({shard.insert()})")
 
+    def test_ranges_fit_a_narrow_domain_that_refers_to_the_key_through_another_table(self):
+        shard = self.shard("""CREATE DOMAIN number AS integer; CREATE TABLE details (id bigint PRIMARY KEY REFERENCES photos);
+            CREATE TABLE likes (photo number REFERENCES details)""")
+
+        self.convert_natively(shard)
+
+        self.assertLess(shard.value(BOUNDS)[1], 2**31)
+
     def test_monitoring_query_gives_the_share_that_is_left(self):
         shard = self.shard("CREATE SEQUENCE jobs; COMMENT ON SEQUENCE jobs IS 'highwater: local'")
         self.convert_natively(shard, "--range", 1_000)

@@ -14,7 +14,7 @@ from test_damage import NEWEST_POSTGRES
 from test_native import BOUNDS, Native
 from tools import run
 
-REPLACED = "is a copy of, or has replaced"
+REPLACED = "has the range of another database"
 OTHER_ADDRESS = "may be a promoted replica or a clone"
 
 
@@ -253,6 +253,16 @@ class Claims(Native):
         self.convert(first, restored, "--reserve=15m", "--forget", second)
         self.assertNotIn("warning", self.check(first, restored))
         self.assert_shared(first.insert(), restored.insert())
+
+    def test_range_that_another_shard_has_not_recorded_gets_a_warning(self):
+        shards = [self.shard(), self.shard()]
+        self.convert_natively(*shards)
+        self.convert(shards[1], "--renew")
+
+        self.assertIn("has not recorded the newest range", self.check(*shards))
+
+        self.convert(*shards)
+        self.assertNotIn("warning", self.check(*shards))
 
     def test_forget_reports_an_address_that_no_shard_has_recorded(self):
         output = self.cluster.convert(self.shard(), "--native", "--forget", "postgresql://admin:secret@db9/shop")

@@ -314,6 +314,19 @@ class Refusals(Recovery):
         self.assertGreater(min(self.lease_again(["shard1"])), max(ids))
         self.assertNotIn("shard2", self.check())
 
+    def test_shard_that_is_restored_at_its_own_address_needs_a_margin(self):
+        self.convert()
+        self.server.run("CREATE DATABASE backup TEMPLATE shard2")
+        ids = self.lease_again(["shard2"])
+        self.replace_cluster()
+        self.server.run("DROP DATABASE shard2")
+        self.server.run("ALTER DATABASE backup RENAME TO shard2")
+
+        self.assertIn("add --margin", self.recover(code=CONFLICT))
+        self.recover("--margin", "1000000")
+
+        self.assert_continues_above(max(ids))
+
     def test_shards_that_still_reach_the_old_cluster_stay_with_it(self):
         ids = self.convert()
         old, self.cluster = self.cluster, ListeningCluster(self, size=1)

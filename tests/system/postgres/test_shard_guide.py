@@ -114,11 +114,15 @@ class Pages(Case):
         self.assertEqual(process.returncode, code, f"{command}\n{output}{screen.decode()}")
         return Printed(output, screen.decode())
 
-    def follow(self, page, heading):
+    def follow(self, page, heading, warning=None):
         for command, documented in commands(block(page, heading, "console")):
             printed = self.shell(command)
             self.assertRegex(printed.output.strip(), output_pattern(documented), command)
-            self.assertNotRegex(printed.screen, "(?i)error|warning")
+            self.assertNotRegex(printed.screen, "(?i)error")
+            if warning:
+                self.assertIn(warning, printed.screen)
+            else:
+                self.assertNotRegex(printed.screen, "(?i)warning")
 
     def sql(self, statement, shards=SHARDS, user="app"):
         """Runs a statement on each shard, and returns the first column of all rows."""
@@ -283,7 +287,7 @@ class Recipes(Pages):
         self.convert()
         ids = self.sql(INSERT)
 
-        self.follow(REFERENCE, "Uninstall")
+        self.follow(REFERENCE, "Uninstall", warning="nothing will renew")
 
         self.assertEqual(self.sql("SELECT to_regnamespace('highwater')"), [None, None])
         self.assert_shared(ids + self.sql("SELECT nextval('photos_id_seq')"))

@@ -55,7 +55,7 @@ pub(super) struct Args {
     /// Start the names of new sequences with this text, to separate two applications
     #[arg(long, value_name = "TEXT", conflicts_with = "sequence", value_parser = parse_prefix)]
     prefix: Option<String>,
-    /// Allow changes to a sequence that only databases outside this list use
+    /// Allow changes to a sequence that is in use, but not by a listed shard
     #[arg(long)]
     join: bool,
     /// Stop expecting a shard at this address or URL; can be repeated
