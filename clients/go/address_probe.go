@@ -23,6 +23,18 @@ var probeRequest = request{method: http.MethodGet, path: clusterRequest.path, no
 // errTokenRejected is the result of a probe that may pass with a newer token.
 var errTokenRejected = errors.New("the node there rejected the token")
 
+// otherClusterError is the result of a probe that has found another cluster.
+type otherClusterError struct{ found, own string }
+
+func (e otherClusterError) Error() string {
+	return fmt.Sprintf("the node there is in cluster %s, not %s", e.found, e.own)
+}
+
+// isDispute reports whether a probe has found another cluster, or a node that rejects the token.
+func isDispute(err error) bool {
+	return err == errTokenRejected || errors.As(err, new(otherClusterError))
+}
+
 // probeKey has everything that a probe's result depends on, except for the token.
 type probeKey struct{ node, cluster, addresses string }
 
@@ -102,7 +114,8 @@ func probeAll(target *dialTarget, addresses []net.IPAddr, connect connector) (ne
 		case address := <-passed:
 			return address, nil
 		case err := <-failures:
-			if reported == nil || err == errTokenRejected {
+			// A rejected token comes first, because the caller then reloads it.
+			if reported == nil || isDispute(err) && reported != errTokenRejected {
 				reported = err
 			}
 		}
@@ -147,7 +160,7 @@ func checkReportedCluster(body []byte, cluster string) error {
 		return errors.New("the server there reported no cluster")
 	}
 	if reported.Cluster != cluster {
-		return fmt.Errorf("the node there is in cluster %s, not %s", reported.Cluster, cluster)
+		return otherClusterError{reported.Cluster, cluster}
 	}
 	return nil
 }

@@ -86,6 +86,50 @@ func TestLastAddressOfAnotherClusterGetsNoRequestAndTheErrorNamesDNS(t *testing.
 	equal(t, client.caller.topology.status, checkConfirmed)
 }
 
+func TestAnswerThatFollowsADisputeIsFreshForAMinute(t *testing.T) {
+	for _, test := range []struct {
+		reply     response
+		isDispute bool
+	}{
+		{response{status: 200, body: []byte(`{"cluster":"b","epoch":2}`)}, true},
+		{response{status: 401, body: []byte(`{"code":"unauthenticated","outcome":"not_applied"}`)}, true},
+		{response{status: 200, body: []byte("Welcome")}, false},
+		{response{status: 502}, false},
+	} {
+		var reply atomic.Pointer[response]
+		client := inDNSOutage(t, httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.Method != http.MethodGet {
+				writeGrant(w, 1, 1)
+				return
+			}
+			w.WriteHeader(reply.Load().status)
+			w.Write(reply.Load().body)
+		})), "ids.test", "", Config{})
+		r := resolverOf(client)
+		record, _ := r.start("ids.test")
+		addresses := record.succeeded.Load().addresses
+		// isFresh lets time pass, with an answer at its beginning.
+		isFresh := func(age time.Duration) bool {
+			if since := record.disputedSince.Load(); since != nil {
+				*since = since.Add(-age)
+			}
+			record.succeeded.Store(&lookup{addresses: addresses, ended: time.Now().Add(-age)})
+			return must(r.resolve(background, "ids.test", 0, time.Hour)).lookupErr == nil
+		}
+
+		reply.Store(&test.reply)
+		for attempt := 0; attempt < 2; attempt++ {
+			equal(t, attemptLease(client) != nil, true)
+		}
+		equal(t, isFresh(30*time.Second), test.isDispute)
+		equal(t, isFresh(61*time.Second), false)
+
+		reply.Store(&response{status: 200, body: []byte(`{"cluster":"a","epoch":1}`)})
+		equal(t, attemptLease(client) == nil, true)
+		equal(t, isFresh(30*time.Second), false)
+	}
+}
+
 func TestCertificateAtALastAddressMustHaveTheHostName(t *testing.T) {
 	// The test server's certificate lists example.com and the server's IP address.
 	for host, isValid := range map[string]bool{"example.com": true, "ids.test": false} {

@@ -84,7 +84,9 @@ func (d dialer) addressesOf(host string, target *dialTarget, connect connector) 
 	if found.lookupErr == nil || !canProbe {
 		return found.addresses, nil
 	}
+	started := time.Now()
 	passed, err := d.prober.choose(target, found.addresses, connect)
+	d.resolver.noteProbe(host, started, err)
 	return []net.IPAddr{passed}, err
 }
 

@@ -23,6 +23,10 @@ const (
 	// so the client could not follow a restore. An older answer needs a probe.
 	// Test: `TestLateAnswerIsFreshOnlyForTheNextAttempts`.
 	lateAnswerAgeMax = time.Second
+	// confirmedAgeMax is how long an answer that follows a dispute is fresh, so that a client that
+	// pauses between calls also follows a restore. An older answer needs a probe.
+	// Test: `TestAnswerThatFollowsADisputeIsFreshForAMinute`.
+	confirmedAgeMax = time.Minute
 )
 
 // lookup is a DNS lookup.
@@ -43,6 +47,14 @@ type hostRecord struct {
 	newest *lookup
 	// succeeded is the latest successful lookup, or nil. It has the last addresses.
 	succeeded atomic.Pointer[lookup]
+	// disputedSince is the start of the first probe of the current dispute, or nil.
+	disputedSince atomic.Pointer[time.Time]
+}
+
+// isConfirmed reports whether the answer followed a dispute, and is still fresh at that moment.
+func (h *hostRecord) isConfirmed(answer *lookup, moment time.Time) bool {
+	since := h.disputedSince.Load()
+	return since != nil && answer.ended.After(*since) && moment.Sub(answer.ended) <= confirmedAgeMax
 }
 
 // resolution has the addresses for a new connection.
@@ -82,16 +94,35 @@ func (r *resolver) resolve(ctx context.Context, host string, refreshWait, ageMax
 
 	hasEnded := current.awaitAtMost(ctx, refreshWait)
 	if hasEnded && current.err == nil {
+		record.disputedSince.Store(nil)
 		return resolution{addresses: current.addresses}, nil
 	}
 	current.isLate.Store(true)
 	if last.isLate.Load() && began.Sub(last.ended) <= lateAnswerAgeMax {
 		return resolution{addresses: last.addresses}, nil
 	}
+	if record.isConfirmed(last, began) {
+		return resolution{addresses: last.addresses}, nil
+	}
 	if hasEnded {
 		return resolution{last.addresses, current.err}, nil
 	}
 	return resolution{last.addresses, &net.DNSError{Err: "no answer yet", Name: host, IsTimeout: true}}, nil
+}
+
+// noteProbe begins or ends a dispute, according to the result of a probe of the name's last addresses.
+func (r *resolver) noteProbe(host string, started time.Time, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	record := r.hosts[host]
+	if record == nil {
+		return
+	}
+	if err == nil {
+		record.disputedSince.Store(nil)
+	} else if isDispute(err) {
+		record.disputedSince.CompareAndSwap(nil, &started)
+	}
 }
 
 // start returns a name's lookup in flight, and starts one if necessary.

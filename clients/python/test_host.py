@@ -219,16 +219,40 @@ class LastAddresses(NameCase):
 
         self.assertEqual((frozen.leases, foreign.leases), ([], []))
 
-    def test_slow_answer_that_replaces_a_rejected_address_leads_to_a_restored_cluster(self):
-        client = self.used_client(self.hang)
-        self.server.marks = Marks(cluster="restored", epoch=2, high=100)
-        self.patch(highwater._resolver, "_REPLACEMENT_AGE_MAX", PATIENCE)
-        self.assertNotIsInstance(self.send(client), Response)
-        self.released.set()
-        wait_for_client_threads()
-        self.released.clear()
+    def test_slow_answer_is_fresh_for_60_seconds_after_a_probe_finds_another_cluster_or_a_rejected_token(self):
+        def passes(client, age, reply):
+            self.server.other_faults[STATUS].clear()
+            self.server.other_faults[STATUS].append(say(reply))
+            with mock.patch.object(highwater._resolver, "now", lambda: arrived(client) + age):
+                return isinstance(self.send(client), Response)
 
-        self.assertEqual(self.send(client).body["cluster"], "restored")
+        def arrived(client):
+            return client._transport._resolver._names[NODE].last.arrived
+
+        def answer_late():
+            self.released.set()
+            wait_for_client_threads()
+            self.released.clear()
+
+        for reply, is_dispute in (
+            (Reply(200, {"cluster": "restored"}), True),
+            (problem(401, "unauthenticated"), True),
+            (Reply(200, {"status": "up"}), False),
+            (Reply(502, {}), False),
+        ):
+            with self.subTest(reply=reply):
+                self.patch(highwater._last_address, "_PASS_AGE_MAX", 0.0)
+                client = self.used_client(self.hang)
+                try:
+                    self.assertEqual([passes(client, 0, reply) for _ in range(2)], [False, False])
+                    answer_late()
+                    self.assertEqual([passes(client, age, reply) for age in (59, 61)], [is_dispute, False])
+
+                    self.assertTrue(passes(client, 61, Reply(200, {"cluster": "c"})))
+                    answer_late()
+                    self.assertFalse(passes(client, 59, reply))
+                finally:
+                    answer_late()
 
     def test_client_without_a_cluster_uses_addresses_for_60_seconds_without_a_probe(self):
         client = self.connect()

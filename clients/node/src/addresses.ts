@@ -12,6 +12,8 @@ import type { HttpRequest, Probe, Send } from "./transport.js";
 const UNPROBED_AGE_MAX_MS = 60_000;
 /** How long a probe that has passed, or an answer that came late, serves other connections. */
 const REUSE_MS = 1_000;
+/** How long an answer that follows a dispute is fresh, so that a client that pauses between calls follows a restore. */
+const CONFIRMED_AGE_MAX_MS = 60_000;
 
 /** A request that needs a new connection. */
 export interface Connecting {
@@ -53,6 +55,11 @@ function hasJustArrived({ started, received }: Answer, refreshWaitMs: number): b
   return received - started > refreshWaitMs && uptime() - received <= REUSE_MS;
 }
 
+/** Returns whether the answer is recent and followed a dispute. The fence and the cluster check then decide. */
+function isConfirmed({ received }: Answer, disputedSince: number | undefined): boolean {
+  return disputedSince !== undefined && received > disputedSince && uptime() - received <= CONFIRMED_AGE_MAX_MS;
+}
+
 /** Returns whether a round serves another connection. A hedge needs its own, because a probe may hang. */
 function isShared({ started, over, passed }: Round, refreshWaitMs: number): boolean {
   if (passed !== undefined) return uptime() - passed <= REUSE_MS;
@@ -83,12 +90,15 @@ export class Addresses {
     await lookup.waitUntilAge(isUsable ? refreshWaitMs : Infinity, ended);
     if (ended.aborted) throw new Error("the request has ended");
     const fresh = answerOf(lookup);
-    if (fresh) return fresh.addresses;
+    if (fresh) {
+      this.#resolver.endDispute(host);
+      return fresh.addresses;
+    }
     if (!isUsable) throw errorOf(lookup);
     connecting.dnsProblem = describe(lookup);
-    if (!needsProbe) return last.addresses;
+    if (!needsProbe || isConfirmed(last, this.#resolver.disputedSince(host))) return last.addresses;
 
-    const round = this.#round(last, request, probe);
+    const round = this.#round(last, connecting, probe);
     // The probes hang if the node has moved, and the lookup may find it meanwhile.
     await lookup.wait(Infinity, round.over);
     const late = answerOf(lookup);
@@ -96,29 +106,33 @@ export class Addresses {
     return late ? late.addresses : [await round.winner];
   }
 
-  #round(last: Answer, { node, refreshWaitMs }: HttpRequest, probe: Probe): Round {
+  #round(last: Answer, { host, request }: Connecting, probe: Probe): Round {
+    const { node, refreshWaitMs } = request;
     const rounds = this.#rounds.get(last) ?? new Map<string, Round>();
     this.#rounds.set(last, rounds);
     const latest = rounds.get(node);
     if (latest && isShared(latest, refreshWaitMs)) return latest;
-    const round = this.#startRound(last.addresses, probe);
+    const round = this.#startRound(host, last.addresses, probe);
     rounds.set(node, round);
     return round;
   }
 
-  #startRound(addresses: readonly LookupAddress[], probe: Probe): Round {
+  #startRound(host: string, addresses: readonly LookupAddress[], probe: Probe): Round {
+    const started = uptime();
     const over = new AbortController();
     const probes = addresses.map(async (address) => {
       const objection = await probe(this.#sendTo(address), over.signal);
-      if (objection !== undefined) throw new Error(`${address.address}: ${objection}`);
+      if (objection?.isDispute && !over.signal.aborted) this.#resolver.dispute(host, started);
+      if (objection) throw new Error(`${address.address}: ${objection.reason}`);
       return address;
     });
     const winner = Promise.any(probes).catch(({ errors }: AggregateError) => {
       throw new Error(errors.map((error: Error) => error.message).join(", "));
     });
-    const round: Round = { started: uptime(), over: over.signal, winner };
+    const round: Round = { started, over: over.signal, winner };
     const pass = (): void => {
       round.passed = uptime();
+      this.#resolver.endDispute(host);
       over.abort();
     };
     winner.then(pass, () => over.abort());

@@ -10,6 +10,7 @@ import {
   type HttpResponse,
   LOOKUP_HINT,
   type NoResponse,
+  type Objection,
   type Probe,
   TIMEOUT_HINT,
   type Transport,
@@ -183,17 +184,19 @@ function rejectsToken(result: Success | Failure): result is Failure & { readonly
 }
 
 /** Returns why a client of `cluster` must not use the address that responded to a probe, or `undefined` if it may. */
-function objection(response: HttpResponse | NoResponse, cluster: string): string | undefined {
-  if ("cause" in response) return response.cause;
+function objection(response: HttpResponse | NoResponse, cluster: string): Objection | undefined {
+  if ("cause" in response) return { reason: response.cause };
   const { status, headers } = response;
   const body = parseObject(response.text);
-  if (isProblem(body)) return `it returned ${body.code}`;
+  if (isProblem(body)) return { reason: `it returned ${body.code}`, isDispute: body.code === "unauthenticated" };
   if (status < 300 && typeof body?.cluster === "string") {
-    return body.cluster === cluster ? undefined : `it belongs to another cluster, ${body.cluster}`;
+    return body.cluster === cluster
+      ? undefined
+      : { reason: `it belongs to another cluster, ${body.cluster}`, isDispute: true };
   }
   // A proxy may forward only leases, and the fence still checks each grant.
   const isFromProxy = status >= 300 && status < 500 && headers["highwater-node"] === undefined;
-  return isFromProxy ? undefined : `it returned HTTP ${status}`;
+  return isFromProxy ? undefined : { reason: `it returned HTTP ${status}` };
 }
 
 function classify(node: string, response: HttpResponse | NoResponse): Success | Failure {

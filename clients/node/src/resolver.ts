@@ -35,6 +35,8 @@ export type Lookup = Task<Answer | { readonly error: Error }>;
 interface Name {
   latest?: Lookup;
   last?: Answer;
+  /** The start of the first probe of the current dispute. */
+  disputedSince?: number | undefined;
 }
 
 /** Returns the host of a URL as `net.connect` receives it, which is without the brackets of an IPv6 address. */
@@ -72,6 +74,21 @@ export class Resolver {
   /** Returns the result of the name's latest successful lookup. */
   last(host: string): Answer | undefined {
     return this.#names.get(host)?.last;
+  }
+
+  /** Records that a probe, which started at this uptime, has found another cluster or a node that rejects the token. */
+  dispute(host: string, probeStarted: number): void {
+    const name = this.#names.get(host);
+    if (name) name.disputedSince ??= probeStarted;
+  }
+
+  endDispute(host: string): void {
+    const name = this.#names.get(host);
+    if (name) name.disputedSince = undefined;
+  }
+
+  disputedSince(host: string): number | undefined {
+    return this.#names.get(host)?.disputedSince;
   }
 
   /** Looks up the names of these nodes in the background, and forgets all other names. */

@@ -22,7 +22,14 @@ export interface HttpRequest {
 export type Send = (request: HttpRequest) => Promise<HttpResponse | NoResponse>;
 
 /** Returns why the client must not use the address that `send` reaches, or `undefined` if it may. */
-export type Probe = (send: Send, signal: Signal) => Promise<string | undefined>;
+export type Probe = (send: Send, signal: Signal) => Promise<Objection | undefined>;
+
+/** Why a last address does not pass its probe. */
+export interface Objection {
+  readonly reason: string;
+  /** Whether the probe has found another cluster, or a node that rejects the token. */
+  readonly isDispute?: boolean;
+}
 
 export interface HttpResponse {
   readonly status: number;

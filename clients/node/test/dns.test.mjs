@@ -167,6 +167,39 @@ test("a client whose lookups are all slow follows its name to a restored cluster
   assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
 });
 
+for (const [finding, status, body, cause, isDispute] of [
+  ["another cluster", 200, RESTORED, /another cluster/, true],
+  ["a rejected token", 401, UNAUTHENTICATED, /unauthenticated/, true],
+  ["another service", 200, {}, /HTTP 200/, false],
+]) {
+  test(`a late answer is ${isDispute ? "" : "not "}fresh for 60 seconds after a probe finds ${finding}`, async (t) => {
+    const { names, node, client } = await outage(t);
+    const object = (_request, response) => response.writeHead(status).end(JSON.stringify(body));
+    const answerLate = async (ageMs) => {
+      time += 2_000;
+      names.release([FIRST]);
+      await nextTurn();
+      time += ageMs;
+    };
+    names.answer = undefined;
+    node.onStatus = object;
+    await failsWith(client, cause);
+
+    await answerLate(60_000);
+    if (!isDispute) return failsWith(client, cause);
+    assert.equal((await client.lease("photos")).first, 2n);
+    time += 1;
+    await failsWith(client, cause);
+
+    // A probe that passes ends the dispute.
+    node.onStatus = undefined;
+    await client.lease("photos");
+    node.onStatus = object;
+    await answerLate(3_000);
+    await failsWith(client, cause);
+  });
+}
+
 test("a silent last address does not hide a good one", async (t) => {
   const { node, client } = await outage(t, { addresses: [FIRST, SECOND] });
   await scriptNode(t, SECOND, node.port);

@@ -108,8 +108,8 @@ class HttpTransport:
     def look_up(self, nodes: Sequence[str]) -> None:
         self._resolver.look_up(nodes)
 
-    async def _verify(self, attempt: Attempt, last: list[Address]) -> Address:
-        return await self._address_check.choose(attempt, self._failed_last(last), self._probe)
+    async def _verify(self, attempt: Attempt, last: list[Address], on_dispute: Callable[[], None]) -> Address:
+        return await self._address_check.choose(attempt, self._failed_last(last), self._probe, on_dispute)
 
     def _failed_last(self, addresses: list[Address]) -> list[Address]:
         ranks = {address: rank for rank, address in enumerate(self._failed.copy())}

@@ -48,8 +48,10 @@ class AddressCheck:
         self._passes: deque[_Pass] = deque(maxlen=_constants.NODES_MAX)
         self._probing: dict[_Question, float] = {}  # the start of each probe in flight
 
-    async def choose(self, attempt: Attempt, addresses: list[Address], send: Send) -> Address:
-        """Returns an address that passes, or raises `OSError`."""
+    async def choose(
+        self, attempt: Attempt, addresses: list[Address], send: Send, on_dispute: Callable[[], None]
+    ) -> Address:
+        """Returns an address that passes, or raises `OSError`. Calls `on_dispute` for each probe that disputes one."""
         question = _Question(attempt.node, tuple(addresses), self._fence.cluster())
         refresh_wait = Deadline(attempt.until).refresh_wait
         # A burst of calls shares one probe. The wait is short, because that probe's connection may be dead.
@@ -60,13 +62,15 @@ class AddressCheck:
                 return passed.address
         try:
             self._probing[question] = now()
-            address = await self._race(attempt, question, refresh_wait / 4, send)
+            address = await self._race(attempt, question, refresh_wait / 4, send, on_dispute)
             self._passes.append(_Pass(question, address, now() + _PASS_AGE_MAX))
             return address
         finally:
             self._probing.pop(question, None)
 
-    async def _race(self, attempt: Attempt, question: _Question, head_start: float, send: Send) -> Address:
+    async def _race(
+        self, attempt: Attempt, question: _Question, head_start: float, send: Send, on_dispute: Callable[[], None]
+    ) -> Address:
         """Probes the addresses concurrently. Each has a head start over the next, so the transport's order counts."""
         request = Request("GET", STATUS_PATH, node_timeout_max=_constants.NODE_TIMEOUT_MIN)
         request = request._replace(connect_timeout_max=attempt.request.connect_timeout_max)
@@ -87,6 +91,8 @@ class AddressCheck:
                 objection = _objection(ended[1], question.cluster)
                 if objection is None:
                     return address
+                if _is_dispute(ended[1], question.cluster):
+                    on_dispute()
                 reason = objection
         finally:
             await race.close()
@@ -100,6 +106,14 @@ class AddressCheck:
         if probe.token is None or not await self._token.reload(probe.token, self._scheduler, probe.until):
             return result
         return await send(Attempt(probe.node, probe.request, self._token.value, probe.until), address)
+
+
+def _is_dispute(result: Result, cluster: str | None) -> bool:
+    """Returns whether the probe has found another cluster, or a node that rejects the token."""
+    if isinstance(result, Failure):
+        return result.is_unauthenticated
+    reported = result.body.get("cluster")
+    return isinstance(reported, str) and reported != cluster
 
 
 def _objection(result: Result, cluster: str | None) -> str | None:

@@ -10,21 +10,23 @@ import ipaddress
 import socket
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 from ._addresses import Endpoint
 from ._fence import Fence
-from ._jobs import CooperativeJob, Run
+from ._jobs import CooperativeJob
 from ._runtime import Address, Attempt, Scheduler, must_bypass_patch, now, seconds_until
 from ._timing import Deadline
 
 # A client that knows no cluster cannot probe, so it uses last addresses only up to this age in seconds.
 _UNVERIFIED_AGE_MAX = 60.0
-# An answer that replaces rejected addresses counts as fresh for this many seconds, which outlasts a node's backoff.
-_REPLACEMENT_AGE_MAX = 1.0
+# An answer that follows a dispute counts as fresh for this many seconds, which outlasts a pause between calls.
+_CONFIRMED_AGE_MAX = 60.0
 
-#: Returns one of the last addresses that the attempt may use, or raises `OSError`.
-Verify = Callable[[Attempt, list[Address]], Awaitable[Address]]
+#: Returns one of the last addresses that the attempt may use, or raises `OSError`. It calls its third argument if a
+#: probe disputes an address.
+Verify = Callable[[Attempt, list[Address], Callable[[], None]], Awaitable[Address]]
 
 
 class _Answer(NamedTuple):
@@ -39,7 +41,20 @@ class _Name:
         self._endpoint = Endpoint.of(node)
         self.lookup = CooperativeJob("highwater-lookup", self._look_up)
         self.last: _Answer | None = None
-        self.replacement: Run[_Answer] | None = None  # the lookup that was in flight when no last address passed
+        self.disputed_since: float | None = None  # the start of the first probe of the current dispute
+
+    def dispute(self, probe_started: float) -> None:
+        """Records that a probe has found another cluster, or a node that rejects the token."""
+        if self.disputed_since is None:
+            self.disputed_since = probe_started
+
+    def confirmed(self) -> _Answer | None:
+        """Returns a recent answer that followed a dispute. It lets slow lookups lead to a restored cluster."""
+        last = self.last
+        since = self.disputed_since
+        if last is None or since is None or last.arrived <= since:
+            return None
+        return last if now() - last.arrived <= _CONFIRMED_AGE_MAX else None
 
     def _look_up(self) -> _Answer:
         # gevent and eventlet do not patch the C module.
@@ -78,7 +93,9 @@ class Resolver:
         if self._usable_last(name) is None:
             await lookup.wait(self._scheduler, now() + seconds_until(attempt.until) * 0.9)  # leaves time for the request
 
-        fresh = lookup.value or _recent_replacement(name)
+        if lookup.value is not None:
+            name.disputed_since = None
+        fresh = lookup.value or name.confirmed()
         if fresh is not None:
             attempt.dns_error = None
             return fresh.addresses
@@ -88,12 +105,9 @@ class Resolver:
             raise attempt.dns_error
         if self._fence.cluster() is None:
             return last.addresses
-        try:
-            return [await verify(attempt, last.addresses)]
-        except OSError:
-            # If every lookup is slow, the client could otherwise never follow the name to a restored cluster.
-            name.replacement = lookup
-            raise
+        passed = await verify(attempt, last.addresses, partial(name.dispute, now()))
+        name.disputed_since = None
+        return [passed]
 
     def _usable_last(self, name: _Name) -> _Answer | None:
         last = name.last
@@ -109,12 +123,6 @@ class Resolver:
         for former in self._names.copy().keys() - self._nodes():
             self._names.pop(former, None)
         return self._names.setdefault(node, _Name(node))
-
-
-def _recent_replacement(name: _Name) -> _Answer | None:
-    lookup = name.replacement
-    answer = None if lookup is None else lookup.value
-    return answer if answer is not None and now() - answer.arrived <= _REPLACEMENT_AGE_MAX else None
 
 
 def _is_numeric(node: str) -> bool:

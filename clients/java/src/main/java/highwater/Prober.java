@@ -32,7 +32,7 @@ final class Prober {
     private record Target(Node node, InetSocketAddress address, String cluster) {}
 
     /** {@code problem} is null if the address has passed. {@code time} is the probe's end, on {@link #clock}. */
-    private record Verdict(String problem, long time) {}
+    private record Verdict(String problem, boolean isDispute, long time) {}
 
     private record Probe(InetSocketAddress address, long start, CompletableFuture<Verdict> verdict) {
         boolean hasEnded() {
@@ -58,14 +58,20 @@ final class Prober {
         this.clock = clock;
     }
 
-    /** Probes the addresses concurrently until one passes, and returns all that have passed by then. */
-    List<InetSocketAddress> select(Attempt attempt, List<InetSocketAddress> addresses, String cluster)
-            throws InterruptedIOException, NonePassed {
+    /**
+     * Probes the addresses concurrently until one passes, and returns all that have passed by then. Until then, it runs
+     * {@code onDispute} for each probe that finds another cluster, or a node that rejects the token.
+     */
+    List<InetSocketAddress> select(Attempt attempt, List<InetSocketAddress> addresses, String cluster,
+            Runnable onDispute) throws InterruptedIOException, NonePassed {
         List<Probe> round =
                 probesFor(attempt, addresses.stream().map(one -> new Target(attempt.node, one, cluster)).toList());
         var decided = new CompletableFuture<Void>();
         for (Probe probe : round) {
-            probe.verdict.thenRun(() -> {
+            probe.verdict.thenAccept(verdict -> {
+                if (verdict.isDispute && round.stream().noneMatch(Probe::hasPassed)) {
+                    onDispute.run();
+                }
                 if (probe.hasPassed() || round.stream().allMatch(Probe::hasEnded)) {
                     decided.complete(null);
                 }
@@ -87,6 +93,10 @@ final class Prober {
         probes.clear();
     }
 
+    private Verdict judge(Reply reply, String cluster) {
+        return new Verdict(problem(reply, cluster), isDispute(reply, cluster), clock.getAsLong());
+    }
+
     /** Returns why the reply does not come from the cluster, or null if its address may be used. */
     private static String problem(Reply reply, String cluster) {
         if (reply.kind() == Reply.Kind.SUCCESS) {
@@ -102,6 +112,14 @@ final class Prober {
         }
         // A proxy may forward only leases, and the fence still checks each grant.
         return reply.status() >= 300 && reply.status() < 500 ? null : reply.message();
+    }
+
+    private static boolean isDispute(Reply reply, String cluster) {
+        if (reply.kind() != Reply.Kind.SUCCESS) {
+            return reply.isUnauthenticated();
+        }
+        String reported = reply.body().text("cluster");
+        return !reported.isEmpty() && !reported.equals(cluster);
     }
 
     /** Returns the probes that have passed recently, or else a probe in flight for each target. */
@@ -126,9 +144,9 @@ final class Prober {
 
     private Probe start(Target target, long until) {
         Attempt attempt = Attempt.probe(target.node, target.address, until);
-        var verdict = CompletableFuture.supplyAsync(() -> problem(send.apply(attempt), target.cluster),
-                Background.THREADS).exceptionally(Throwable::toString)
-                .thenApply(problem -> new Verdict(problem, clock.getAsLong()));
+        var verdict = CompletableFuture
+                .supplyAsync(() -> judge(send.apply(attempt), target.cluster), Background.THREADS)
+                .exceptionally(error -> new Verdict(error.toString(), false, clock.getAsLong()));
         return new Probe(target.address, attempt.start, verdict);
     }
 }

@@ -10,6 +10,7 @@ import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
+import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.LongSupplier;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
@@ -32,6 +33,11 @@ final class Resolver {
      * Test: {@code lateAnswerIsFreshForOneSecond}.
      */
     private static final long LATE_ANSWER_AGE_MAX = 1_000_000_000L;
+    /**
+     * An answer that follows a dispute counts as fresh for this many nanoseconds.
+     * Test: {@code answerThatFollowsDisputeIsFreshForOneMinute}.
+     */
+    private static final long CONFIRMED_AGE_MAX = 60_000_000_000L;
 
     /** The name service, which tests replace. */
     interface Dns {
@@ -52,14 +58,25 @@ final class Resolver {
         final SharedTask<Found> lookup;
         /** The result of the latest successful lookup, or null. */
         volatile Found last;
+        /** The start of the first probe of the current dispute, on {@link #clock}, or null. */
+        final AtomicReference<Long> disputedSince = new AtomicReference<>();
 
         Host(String name) {
             lookup = new SharedTask<>(() -> {
                 long start = Background.now();
                 InetAddress[] addresses = dns.lookup(name);
                 last = new Found(addresses, clock.getAsLong(), Background.now() - start >= refreshWait);
+                if (!last.isLate) {
+                    disputedSince.set(null);
+                }
                 return last;
             });
+        }
+
+        /** Returns whether the answer followed a dispute, and is still fresh at that time. */
+        boolean isConfirmed(Found answer, long time) {
+            Long since = disputedSince.get();
+            return since != null && answer.time - since > 0 && time - answer.time < CONFIRMED_AGE_MAX;
         }
     }
 
@@ -94,21 +111,26 @@ final class Resolver {
         if (lookup.hasSucceeded()) {
             return answerOf(lookup, node, HINT);
         }
-        Found last = lastFound(node);
+        Host host = knownHost(node);
+        Found last = host == null ? null : host.last;
         String cluster = fence.cluster();
         if (last == null || cluster == null && began - last.time > UNPROBED_AGE_MAX) {
             attempt.await(lookup.result(), attempt.until);
             return answerOf(lookup, node, HINT);
         }
         // If every lookup is slow, the client must still follow a restored cluster under the same names.
-        if (last.isLate && began - last.time < LATE_ANSWER_AGE_MAX) {
+        if (last.isLate && began - last.time < LATE_ANSWER_AGE_MAX || host.isConfirmed(last, began)) {
             return new Answer(last.of(node), true);
         }
         if (cluster == null) {
             return new Answer(last.of(node), false);
         }
         try {
-            return new Answer(prober.select(attempt, last.of(node), cluster), false);
+            long probeStart = clock.getAsLong();
+            List<InetSocketAddress> passed = prober.select(attempt, last.of(node), cluster,
+                    () -> host.disputedSince.compareAndSet(null, probeStart));
+            host.disputedSince.set(null);
+            return new Answer(passed, false);
         } catch (Prober.NonePassed failure) {
             // The lookup may have succeeded during the probes.
             return answerOf(lookup, node, "check DNS, because " + failure.getMessage());
@@ -138,14 +160,13 @@ final class Resolver {
         throw new NoResponse(false, error instanceof IOException cause ? cause : new IOException(error), hint);
     }
 
-    /** Returns the last addresses that may be used for the node, or null. */
-    private synchronized Found lastFound(Node node) {
+    /** Returns the node's host if its last addresses may be used, or null. */
+    private synchronized Host knownHost(Node node) {
         // An advertised address that the client has not accepted may be another server, which must not get the token.
         if (!nodes.known().contains(node)) {
             return null;
         }
-        Host host = hosts.get(node.host());
-        return host == null ? null : host.last;
+        return hosts.get(node.host());
     }
 
     private synchronized Run<Found> startLookup(String name) {

@@ -214,6 +214,44 @@ class ResolverTest extends Support {
     }
 
     @Test
+    void answerThatFollowsDisputeIsFreshForOneMinute() throws Exception {
+        beginOutage(HASTY, hanging);
+        sender.disconnect();
+        status = () -> new Response(200, Map.of(), "{}");
+        assertBlamesDns("reports no cluster", send());
+
+        for (Response dispute : List.of(member("restored"), rejection("unauthenticated"))) {
+            // Neither another service nor a dispute that has ended makes this answer fresh.
+            answerLate();
+            millis.addAndGet(3_000);
+            status = () -> dispute;
+            assertBlamesDns("failed its check", send());
+            assertBlamesDns("failed its check", send());
+
+            answerLate();
+            millis.addAndGet(59_999);
+            assertReaches(FIRST, send());
+            millis.addAndGet(1);
+            assertBlamesDns("failed its check", send());
+
+            status = () -> member("own");
+            assertReaches(FIRST, send());
+        }
+    }
+
+    /** Ends the hung lookup, and waits until the next one hangs. */
+    private void answerLate() throws Exception {
+        waitUntil(gate::hasQueuedThreads);
+        int started = lookups.size();
+        millis.addAndGet(1);
+        gate.release();
+        waitUntil(() -> {
+            sender.prepare();
+            return lookups.size() > started;
+        });
+    }
+
+    @Test
     void passedProbeServesOtherConnectionsForOneSecond() {
         beginOutage(PATIENT, FAILING);
         send();
