@@ -75,8 +75,6 @@ NATIVE_SCHEMA = """
     RESET ROLE;
 """
 PARCELS = "INSERT INTO parcels SELECT nextval('parcels_seq') FROM generate_series(1, 10)"
-# A native range belongs to the database that has this name in its record, and not to a copy of that database.
-IDENTITY = "SELECT system_identifier || ' ' || current_database() FROM pg_control_system()"
 
 
 def insert_rows(server: PostgresServer, database: str, tables: list[str]) -> None:
@@ -101,9 +99,7 @@ def dump_native_shards(node: Cluster, server: PostgresServer) -> dict[str, str]:
     node.run(f"{convert} --table orders --range 50000", f"postgres check {' '.join(NATIVE_SHARDS)}")
     insert_into_all_tables()
 
-    files = {f"{shard}.sql": server.dump(shard) for shard in NATIVE_SHARDS}
-    identities = {f"{shard}.sql": server.psql(shard, IDENTITY).strip() for shard in NATIVE_SHARDS}
-    return files | {"identities.json": json.dumps(identities, indent=1)}
+    return {f"{shard}.sql": server.dump(shard) for shard in NATIVE_SHARDS}
 
 
 def write_shards(highwater: Highwater) -> None:

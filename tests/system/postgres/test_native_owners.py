@@ -217,7 +217,9 @@ class Claims(Native):
                 self.assertLess(shard.value(f"SELECT last_value FROM {table}_id_seq"), shard.insert(table))
 
     def test_sequence_without_a_key_gets_warnings_whose_hints_work(self):
-        shard = self.shard("CREATE SEQUENCE photos_any; CREATE SEQUENCE photos_invoices; CREATE TABLE flags (id int PRIMARY KEY)")
+        shard = self.shard(
+            "CREATE SEQUENCE photos_any; CREATE SEQUENCE photos_invoices; CREATE TABLE flags (id int PRIMARY KEY)"
+        )
         preview = self.cluster.convert(shard, "--native", "--dry-run")
         self.assertRegex(preview, r"warning: the sequence \S+_invoices matches no key")
         shard.run(re.search(r"COMMENT ON SEQUENCE \S+_invoices .*;", preview)[0])

@@ -32,6 +32,12 @@ CONFLICT = 4
 CHECK_FAILED = 10
 NUMBERS = itertools.count(1)
 
+# The owner of a native range as release 0.8.0 records it, given the schema and the table of its key.
+OWNER = """
+    SELECT json_build_object('server_and_name', system_identifier || ' ' || datname, 'database_oid', oid::bigint,
+        'relation_oid', '{}.{}'::regclass::oid::bigint)
+    FROM pg_control_system(), pg_database WHERE datname = current_database()"""
+
 
 class Database:
     """A new database. Its string is its address for a superuser."""
@@ -380,16 +386,17 @@ class RecordedShards(ReleasedShards):
     """Adds the cases for the seals, records and native ranges that shards have since release 0.8.0."""
 
     def restore_native_shards(self):
-        """Restores each dump as if in place, so that its database still owns its ranges."""
-        identities = json.loads((self.files / "identities.json").read_text())
-        shards = []
-        for dump in NATIVE_DUMPS:
-            shard = Database(self.server)
-            (server_id,) = shard.run("SELECT system_identifier FROM pg_control_system()", "postgres")
-            file = self.files / f"{shard.name}.sql"
-            file.write_text((self.files / dump).read_text().replace(identities[dump], f"{server_id} {shard.name}"))
-            shard.run_file(file)
-            shards.append(shard)
+        """Restores each dump, and gives its records the numbers of the new database, which then owns its ranges."""
+        shards = [self.restore(dump) for dump in NATIVE_DUMPS]
+        for shard in shards:
+            with self.server.connect("postgres", shard.name) as admin:
+                definitions = admin.execute("SELECT pg_get_functiondef(oid) FROM pg_proc WHERE proname ~ '^record_of_'")
+                for (definition,) in definitions.fetchall():
+                    start, text, end = definition.split("$record$")
+                    record = json.loads(text)
+                    for local in record.get("sequence", {}).get("locals", []):
+                        local["range"]["owner"] = value(admin, OWNER.format(*local["keys"][0]))
+                    admin.execute("$record$".join([start, json.dumps(record), end]))
         return shards
 
     def replace_node(self, data_dir):
