@@ -1215,11 +1215,27 @@ BEGIN
     RETURN NOT EXISTS (SELECT FROM highwater.defaults() WHERE sequence_name = name);
 END $$;
 
--- Fills every reserve that is low or empty. Fails after the last one if it could not fill some.
+-- Returns the message with which PostgreSQL rejects a COMMIT in the caller's transaction.
+CREATE OR REPLACE FUNCTION highwater.rejection_of_commit() RETURNS text LANGUAGE plpgsql AS $$
+BEGIN
+    COMMIT;
+EXCEPTION WHEN invalid_transaction_termination THEN
+    RETURN SQLERRM;
+END $$;
+
+-- Returns the number of buffers that one transaction can read within max_locks_per_transaction. All
+-- databases of a server share its lock table, and their jobs start together.
+CREATE OR REPLACE FUNCTION highwater.buffers_per_transaction() RETURNS integer
+-- Each buffer has 7 registers. The other locks are for the shared registers and for a refill.
+RETURN greatest((current_setting('max_locks_per_transaction')::integer - 22) / 7, 1);
+
+-- Fills every reserve that is low or empty. Fails after the last one if it could not fill some. Only a
+-- commit releases the lock on a register, and a SET clause would forbid that.
 CREATE OR REPLACE PROCEDURE highwater.fill_reserves() LANGUAGE plpgsql AS $$
 DECLARE
-    -- A transaction locks the registers of each buffer that it reads. A SET clause would forbid the commit.
-    buffers_per_transaction CONSTANT integer := 200;
+    -- A caller's transaction may read fewer buffers than this. The COMMIT then fails.
+    callers_buffers_max CONSTANT integer := 200;
+    batch_size integer;
     name pg_catalog.text;
     begins_transaction boolean;
     failure pg_catalog.text;
@@ -1232,8 +1248,16 @@ BEGIN
         RAISE object_not_in_prerequisite_state USING MESSAGE = 'an earlier release has replaced the routines in the schema highwater',
             HINT = 'Run highwater postgres convert of the latest release.';
     END IF;
+    -- A COMMIT in this block always fails with the same code. Only its message shows whether the
+    -- procedure runs in the caller's transaction.
+    BEGIN
+        COMMIT;
+    EXCEPTION WHEN invalid_transaction_termination THEN
+        batch_size := CASE WHEN SQLERRM OPERATOR(pg_catalog.=) highwater.rejection_of_commit()
+            THEN callers_buffers_max ELSE highwater.buffers_per_transaction() END;
+    END;
     FOR name, begins_transaction IN
-        SELECT key, pg_catalog.mod(number, buffers_per_transaction) OPERATOR(pg_catalog.=) 0
+        SELECT key, pg_catalog.mod(number, batch_size) OPERATOR(pg_catalog.=) 0
         FROM pg_catalog.jsonb_object_keys(highwater.settings()) WITH ORDINALITY AS buffers (key, number)
     LOOP
         IF begins_transaction THEN

@@ -108,6 +108,39 @@ class Reserves(Conversion):
         with self.assertRaisesRegex(errors.SystemError, "(?s)could not fill 3 of the reserves.*Connection refused"):
             shard.run(FILL)
 
+    def test_procedure_stays_within_its_share_of_the_lock_table(self):
+        shard = self.shard(";".join(f"CREATE TABLE photos_{number} (id serial)" for number in range(14)))
+        self.convert(shard)
+        shard.run("CALL highwater.discard()", "postgres")
+        # Each refill ends with this function, which now also reports the locks of its transaction.
+        shard.run(
+            """ALTER FUNCTION highwater.store_range RENAME TO really_store_range;
+            CREATE FUNCTION highwater.store_range(text, highwater.id_range, highwater.buffer) RETURNS void LANGUAGE plpgsql AS $$
+            BEGIN
+                PERFORM highwater.really_store_range($1, $2, $3);
+                RAISE WARNING '%', (SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid());
+            END $$""",
+            "postgres",
+        )
+        locks = []
+
+        with shard.connect() as job:
+            job.add_notice_handler(lambda notice: locks.append(int(notice.message_primary)))
+            job.execute(FILL)
+
+        self.assertEqual(len(locks), 15)
+        self.assertLessEqual(max(locks), int(shard.value("SHOW max_locks_per_transaction")))
+
+    def test_procedure_fills_several_batches_in_the_transaction_of_its_caller(self):
+        shard = self.shard(";".join(f"CREATE TABLE photos_{number} (id serial)" for number in range(14)))
+        self.convert(shard)
+
+        for call in [f"BEGIN; {FILL}; COMMIT", f"SELECT 1; {FILL}"]:
+            shard.run("CALL highwater.discard()", "postgres")
+            shard.run(call)
+
+            self.assertEqual(shard.value("SELECT count(*) FROM highwater.reserves() WHERE ids_left > 0"), 15, call)
+
     def test_tables_share_a_quota_that_is_too_small_for_their_floors(self):
         shard = self.shard(";".join(f"CREATE TABLE photos_{number} (id bigserial)" for number in range(9)))
         self.convert(shard)
