@@ -105,7 +105,8 @@ BEGIN
     -- A blocking call would wait forever for a frozen node, and would ignore statement_timeout.
     WHILE highwater.is_busy(link) LOOP
         IF highwater.clock_ms() > deadline_ms THEN
-            RAISE connection_failure USING
+            -- Only a timeout has this code, which is in the class of connection errors.
+            RAISE SQLSTATE '08HW0' USING
                 MESSAGE = format('the node did not respond within %s seconds', trim_scale(round(timeout_ms / 1000.0, 1)));
         END IF;
         polls := polls + 1;
@@ -949,8 +950,9 @@ BEGIN
             END IF;
 
             PERFORM highwater.leave_node(node);
+            -- A node's message has its error code. libpq has one code for every failure to connect.
             PERFORM setval('highwater.cause', coalesce(min(number),
-                CASE WHEN cause ~ 'respond|time(d )?out' THEN 1 ELSE cardinality(highwater.causes()) END))
+                CASE WHEN SQLSTATE = '08HW0' OR cause ~ 'time(d[ _])?out' THEN 1 ELSE cardinality(highwater.causes()) END))
             FROM unnest(highwater.causes()) WITH ORDINALITY AS known (words, number) WHERE strpos(cause, words) > 0;
             failures := failures + 1;
             spent_ms := highwater.clock_ms() - begun_ms;
@@ -1209,7 +1211,8 @@ END IF;
 CREATE OR REPLACE FUNCTION highwater.is_abandoned(name text, failure text) RETURNS boolean
 LANGUAGE plpgsql STRICT SET search_path FROM CURRENT AS $$
 BEGIN
-    IF failure !~ 'is retired|a purged range' THEN
+    -- A node's message ends with its error code. The SQLSTATE is the same for an unknown sequence.
+    IF strpos(failure, '(retired, ') = 0 THEN
         RETURN false;
     END IF;
     RETURN NOT EXISTS (SELECT FROM highwater.defaults() WHERE sequence_name = name);
