@@ -42,8 +42,14 @@ CREATE OR REPLACE FUNCTION highwater.save_defaults() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER
 SET search_path FROM CURRENT SET standard_conforming_strings = on SET quote_all_identifiers = off SET jit = off AS $$
 BEGIN
+    -- `convert` of release 0.7.0 starts with this statement and this setting, and would replace newer routines.
+    IF TG_TAG = 'CREATE SCHEMA' THEN
+        IF highwater.is_guarded() AND highwater.parameter('highwater.converting') = 'on' THEN
+            RAISE object_not_in_prerequisite_state USING
+                MESSAGE = 'a later release has installed the routines in the schema highwater: upgrade this command';
+        END IF;
     -- This statement would drop the later triggers before they run, and PostgreSQL does not report its object yet.
-    IF TG_TAG = 'DROP SCHEMA' THEN
+    ELSIF TG_TAG = 'DROP SCHEMA' THEN
         IF highwater.is_guarded() AND EXISTS (SELECT FROM highwater.defaults())
             AND current_query() ~* $re$\mdrop\s+schema\s+(if\s+exists\s+)?([^;]*,\s*)?"?highwater"?\s*(,|cascade)$re$
         THEN
@@ -121,17 +127,19 @@ BEGIN
     END IF;
 END $$;
 
--- Creates and enables the triggers. Returns false if the role may not.
+-- Creates and enables the triggers, as far as the role may. Returns whether the database has them.
 CREATE OR REPLACE FUNCTION highwater.create_guard() RETURNS boolean
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
+    names CONSTANT name[] := '{highwater_save_defaults, highwater_check_defaults, highwater_protect_schema}';
     trigger_name name;
 BEGIN
-    -- The trigger of release 0.7.0 lacks a tag.
-    IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_save_defaults' AND 'DROP SCHEMA' = ANY (evttags)) THEN
+    -- The trigger of an earlier release lacks a tag.
+    IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_save_defaults' AND 'CREATE SCHEMA' = ANY (evttags)) THEN
         DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
         CREATE EVENT TRIGGER highwater_save_defaults ON ddl_command_start
-        WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE', 'DROP SCHEMA') EXECUTE FUNCTION highwater.save_defaults();
+        WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE', 'CREATE SCHEMA', 'DROP SCHEMA')
+        EXECUTE FUNCTION highwater.save_defaults();
     END IF;
     IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_check_defaults') THEN
         CREATE EVENT TRIGGER highwater_check_defaults ON ddl_command_end
@@ -141,12 +149,10 @@ BEGIN
         CREATE EVENT TRIGGER highwater_protect_schema ON sql_drop EXECUTE FUNCTION highwater.protect_schema();
     END IF;
     -- Without ALWAYS, a migration that sets session_replication_role to skip foreign keys would skip the guard too.
-    FOR trigger_name IN SELECT evtname FROM pg_event_trigger
-        WHERE evtname ~ '^highwater_(save_defaults|check_defaults|protect_schema)$' AND evtenabled <> 'A'
-    LOOP
+    FOR trigger_name IN SELECT evtname FROM pg_event_trigger WHERE evtname = ANY (names) AND evtenabled <> 'A' LOOP
         EXECUTE format('ALTER EVENT TRIGGER %I ENABLE ALWAYS', trigger_name);
     END LOOP;
     RETURN true;
 EXCEPTION WHEN insufficient_privilege THEN
-    RETURN false;
+    RETURN names <@ ARRAY(SELECT evtname FROM pg_event_trigger WHERE evtenabled = 'A');
 END $$;

@@ -19,13 +19,33 @@
 DO $script$
 DECLARE
     callers_path CONSTANT text := pg_catalog.current_setting('search_path');
+    this_release CONSTANT pg_catalog.text := '0.9.0';
+    is_converting boolean;
     buffer_name pg_catalog.text;
     new_object pg_catalog.text;
 BEGIN
 SET LOCAL search_path = pg_catalog, pg_temp;
 
+-- `highwater postgres convert` sets this parameter to its release.
+is_converting := coalesce(current_setting('highwater.converting', true), '') <> '';
+
+-- Newer routines also serve the programs of this release, and may rely on each other.
+IF to_regproc('highwater.release') IS NOT NULL THEN
+    IF string_to_array(highwater.release(), '.')::integer[] > string_to_array(this_release, '.')::integer[] THEN
+        IF is_converting THEN
+            RAISE object_not_in_prerequisite_state USING MESSAGE = format('release %s has installed the routines '
+                'in the schema highwater, and this is %s: upgrade this command', highwater.release(), this_release);
+        END IF;
+        RAISE NOTICE 'release % has installed the routines in the schema highwater, skipping', highwater.release();
+        PERFORM set_config('search_path', callers_path, true);
+        RETURN;
+    END IF;
+END IF;
+
 CREATE EXTENSION IF NOT EXISTS dblink SCHEMA public;
 CREATE SCHEMA IF NOT EXISTS highwater;
+
+EXECUTE format('CREATE OR REPLACE FUNCTION highwater.release() RETURNS text RETURN %L', this_release);
 
 -- Makes lastval() return the connection's latest id. The value that it stores has no meaning.
 CREATE SEQUENCE IF NOT EXISTS highwater.logged_id MINVALUE 0 CYCLE;
@@ -188,7 +208,7 @@ END $$;
 
 -- Replaces logged_id in this part, which would otherwise write 2 WAL records for every id. A corrupt
 -- sequence fails pg_dump, so `highwater postgres convert`, which creates buffers, avoids that risk.
-IF current_setting('highwater.converting', true) = 'on' THEN
+IF is_converting THEN
     CREATE SEQUENCE IF NOT EXISTS highwater.last_id MINVALUE 0 CYCLE;
 ELSE
     CREATE UNLOGGED SEQUENCE IF NOT EXISTS highwater.last_id MINVALUE 0 CYCLE;

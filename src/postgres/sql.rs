@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
+use crate::postgres::state::installation::RELEASE;
+
 pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequence_uses.sql");
 pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");
 pub(super) const CONSTRAINTS: &str = include_str!("../../clients/postgres/constraints.sql");
@@ -62,7 +64,7 @@ pub(super) fn install() -> String {
     let guard = expand(GUARD);
     format!(
         "SELECT pg_advisory_xact_lock(hashtextextended('highwater install', 0));
-         SET LOCAL highwater.converting = on;
+         SET LOCAL highwater.converting = '{RELEASE}';
          {FUNCTION}\n{SWITCH_RULES}\n{SEQUENCES}\n{CONVERT}
          CREATE OR REPLACE FUNCTION highwater.keys(oid[]) RETURNS SETOF jsonb
          LANGUAGE sql STABLE SET search_path FROM CURRENT SET jit = off AS {keys};
@@ -101,6 +103,13 @@ pub(super) fn array(values: impl IntoIterator<Item = impl Display>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn script_names_this_release() {
+        let declaration = format!("this_release CONSTANT pg_catalog.text := '{RELEASE}';");
+
+        assert!(FUNCTION.contains(&declaration));
+    }
 
     #[test]
     fn script_for_users_has_the_same_switch_rules_as_the_command() {

@@ -163,6 +163,30 @@ class Reserves(Conversion):
         self.assertRaises(errors.ObjectNotInPrerequisiteState, shard.run, FILL)
         self.assertEqual([shard.insert(table) - 1 for table in tables], ids)
 
+    def test_guard_stops_convert_of_release_0_7_0_but_no_other_new_schema(self):
+        shard = self.shard()
+        self.convert(shard)
+        script = (ROOT / "tests/compat/0.7.0/sql/clients/postgres/highwater.sql").read_text()
+
+        with self.assertRaisesRegex(errors.ObjectNotInPrerequisiteState, "upgrade this command"):
+            shard.run(f"SET LOCAL highwater.converting = on; {script}", "postgres")
+
+        shard.run(f"CREATE SCHEMA reports; {FILL}")
+        self.assertNotIn("warning", self.check(shard))
+
+    def test_neither_the_script_nor_convert_replaces_newer_routines(self):
+        shard = self.shard()
+        self.convert(shard)
+        script = (ROOT / "clients/postgres/highwater.sql").read_text()
+        shard.run(script.replace(f"'{shard.value('SELECT highwater.release()')}'", "'0.100.0'"), "postgres")
+
+        shard.run(script, "postgres")
+        refusal = self.cluster.postgres("convert", shard, "--yes", code=1)
+
+        self.assertRegex(refusal, "release 0.100.0 .* upgrade this command")
+        self.assertEqual(shard.value("SELECT highwater.release()"), "0.100.0")
+        self.assert_shared(shard.insert(), shard.insert())
+
     def test_scheduled_procedure_covers_an_outage_for_each_pattern_of_inserts(self):
         # Each table has its ids in each minute before the outage, and its ids in the outage.
         hour = [0] * 60
