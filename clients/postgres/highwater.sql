@@ -922,10 +922,16 @@ EXCEPTION
         RAISE;
 END $$;
 
--- Returns the time until statement_timeout cancels the current statement, or null if it is off.
+CREATE OR REPLACE FUNCTION highwater.statement_timeout_ms() RETURNS bigint
+RETURN (1000 * date_part('epoch', nullif(current_setting('statement_timeout'), '0')::interval))::bigint;
+
+-- Estimates the time until statement_timeout cancels the current statement, or returns null if it is off.
+-- The timeout applies to each statement of a message, but PostgreSQL reports only when the message began.
+-- If the message is older than the timeout, the statement is assumed to have used half of its time.
 CREATE OR REPLACE FUNCTION highwater.statement_left_ms() RETURNS bigint
-RETURN (1000 * date_part('epoch',
-    statement_timestamp() + nullif(current_setting('statement_timeout'), '0')::interval - clock_timestamp()))::bigint;
+RETURN coalesce(
+    nullif(greatest(highwater.statement_timeout_ms() - (1000 * date_part('epoch', clock_timestamp() - statement_timestamp()))::bigint, 0), 0),
+    highwater.statement_timeout_ms() / 2);
 
 -- Refills a buffer from the first node that works. Returns false if another caller is refilling it.
 -- `waited_ms` is the time for which this caller has already waited for that.
@@ -945,6 +951,10 @@ DECLARE
     spent_ms bigint;
     cause text;
 BEGIN
+    -- Even a healthy node could miss so short a deadline, and would then count as failing.
+    IF is_optional AND optional_timeout_ms < least(highwater.statement_timeout_ms() / 8, 250) THEN
+        PERFORM highwater.fail(sequence_name, '58000', 'too little of statement_timeout is left for a refill');
+    END IF;
     LOOP
         IF highwater.age_ms('highwater.unanswered_ms') >= stall_ms THEN
             PERFORM highwater.leave_node(coalesce(pg_sequence_last_value('highwater.node'), 0));

@@ -182,6 +182,33 @@ class OneNode(ConvertedShard):
             self.skip_to_review()
             self.assertEqual(self.take(), [501])
 
+    def test_statement_refills_the_reserve_in_a_message_that_is_older_than_the_timeout(self):
+        self.create(mode=LONG_RESERVE)
+        self.take(500)
+        left = self.ids_left()
+        self.app.execute("SET statement_timeout = '4s'")
+        self.skip_to_review()
+
+        self.app.execute(f"{'SELECT pg_sleep(1);' * 4} SELECT highwater.next_id('{self.name}')")
+
+        self.assertGreater(self.ids_left(), left)
+
+    def test_refill_without_enough_time_is_postponed_and_blames_no_node(self):
+        self.create(mode=LONG_RESERVE)
+        self.take(500)
+        left = self.ids_left()
+        estimate = value(self.admin, "SELECT pg_get_functiondef('highwater.statement_left_ms'::regproc)")
+        self.addCleanup(self.admin.execute, estimate)
+        self.admin.execute("CREATE OR REPLACE FUNCTION highwater.statement_left_ms() RETURNS bigint RETURN 1")
+        self.app.execute("SET statement_timeout = '1min'")
+        self.skip_to_review()
+
+        with self.use_proxy().holding_responses():
+            self.take()
+
+        self.assertEqual(self.ids_left(), left - 1)
+        self.assertFalse(value(self.admin, "SELECT highwater.is_failing()"))
+
     def test_callers_wait_for_a_slow_response_despite_an_earlier_failure(self):
         self.create(mode=MAX_AGE)
         self.admin.execute("""
