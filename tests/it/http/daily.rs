@@ -232,6 +232,34 @@ async fn purge_that_may_forbid_names_in_use_is_rejected() {
 }
 
 #[tokio::test]
+async fn names_that_start_with_the_date_are_purged_with_the_prefix_of_the_hint() {
+    let (_node, url, _directory) = start().await;
+    let kept = ["20260101_log", "20991231_log", "order:20251231"];
+    let all = ["20251230_log", "20251231_log"].iter().chain(&kept);
+    let parts: Value = all
+        .map(|name| json!({"sequence": name, "at_least": 5}))
+        .collect();
+    request(&url, "POST", "sequences", &parts.to_string()).await;
+    let purge = async |prefix: &str, before: &str| {
+        let body = json!({"prefix": prefix, "before": before}).to_string();
+        request(&url, "POST", "purges", &body).await
+    };
+
+    for (prefix, before, reason) in [
+        ("2", "20260101", "use the prefix 20 if"),
+        ("2025", "20251231", "use the prefix 20 if"),
+        ("20", "20819", "followed by a date"),
+        ("20", "20991231", "later than tomorrow"),
+    ] {
+        let refused = purge(prefix, before).await;
+        assert!(refused.text.contains(reason), "{}", refused.text);
+    }
+
+    assert_eq!(purge("20", "20260101").await.json()["sequences"], 2);
+    assert_eq!(names(&url).await, kept);
+}
+
+#[tokio::test]
 async fn large_purge_closes_windows_keeps_replays_and_converges() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes(directory.path()).await;

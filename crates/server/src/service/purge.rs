@@ -19,6 +19,9 @@ use crate::table::{Command, NameRange, Outcome, Table};
 
 /// How far the last time zone, UTC−12, is behind UTC.
 const LAST_ZONE_LAG: Duration = Duration::hours(12);
+/// The start of every year that the checks can compare with the clock. A prefix cannot be empty, so
+/// this is also the prefix of names that start with their date.
+const CENTURY: &str = "20";
 
 /// The reason why a range may include names that are still needed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -45,8 +48,8 @@ impl UnsafePurge {
     pub(super) fn hint(&self) -> &'static str {
         match self {
             Self::NotDated { .. } => {
-                "put all that precedes the date in the prefix, and write the date like 20260101 or \
-                 2026-01-01"
+                "put all that precedes the date in the prefix, or use the prefix 20 if the names \
+                 start with the date; write the date like 20260101 or 2026-01-01"
             }
             Self::OtherFormat { .. } => {
                 "write the date as the names do; if that sequence is no longer needed, retire it \
@@ -224,17 +227,20 @@ fn range(PurgeBody { prefix, before }: &PurgeBody) -> Result<NameRange, UnsafePu
         prefix: prefix.clone(),
         before: before.clone(),
     };
-    let Some(date) = before.as_str().strip_prefix(prefix.as_str()) else {
+    if !before.as_str().starts_with(prefix.as_str()) {
         return Err(not_dated());
-    };
+    }
+    let label = label(prefix);
+    let date = before.as_str().strip_prefix(label).unwrap_or_default();
     if !is_date(date) {
         return Err(not_dated());
     }
-    // A prefix that ends in a digit would split a number, so the rest is not the whole date.
-    if prefix
-        .as_str()
-        .ends_with(|last: char| last.is_ascii_digit())
-    {
+    // A label that ends in a digit would split a number, so the rest is not the whole date.
+    if label.ends_with(|last: char| last.is_ascii_digit()) {
+        return Err(not_dated());
+    }
+    // Without a label, only a year distinguishes a date from any other number.
+    if label.is_empty() && !starts_with_year(date) {
         return Err(not_dated());
     }
     let Ok(from) = format!("{prefix}0").parse() else {
@@ -242,6 +248,14 @@ fn range(PurgeBody { prefix, before }: &PurgeBody) -> Result<NameRange, UnsafePu
     };
     let before = before.clone();
     Ok(NameRange { from, before })
+}
+
+/// Returns the text that precedes the date in the names with this prefix.
+fn label(prefix: &SequenceName) -> &str {
+    match prefix.as_str() {
+        CENTURY => "",
+        label => label,
+    }
 }
 
 /// Returns whether the text consists of groups of digits, none longer than the first. That excludes
@@ -257,19 +271,14 @@ fn is_date(text: &str) -> bool {
 /// Compares the date in `name` with a day, as [`compare_date`] does. The date is in the same place
 /// as in the request's `before`.
 fn compare_name(request: &PurgeBody, name: &SequenceName, day: Option<Date>) -> Option<Ordering> {
-    let date_part = request.prefix.as_str().len()..request.before.as_str().len();
+    let date_part = label(&request.prefix).len()..request.before.as_str().len();
     compare_date(name.as_str().get(date_part)?, day)
 }
 
 /// Compares `text` with a day. A year or month equals each of its days, and an hour equals its day.
 /// Returns `None` unless the text starts with a year of this century.
 fn compare_date(text: &str, day: Option<Date>) -> Option<Ordering> {
-    let first_group = text.split(['-', '.', '_']).next().unwrap_or_default();
-    if !text.starts_with("20") || first_group.len() < 4 {
-        return None;
-    }
-    // An odd length suggests a count of days since 1970.
-    if !first_group.len().is_multiple_of(2) {
+    if !starts_with_year(text) {
         return None;
     }
     let (year, month, day) = day?.to_calendar_date();
@@ -277,6 +286,13 @@ fn compare_date(text: &str, day: Option<Date>) -> Option<Ordering> {
     let digits = text.bytes().filter(u8::is_ascii_digit).take(day.len());
     let day = day.bytes().take(digits.clone().count());
     Some(digits.cmp(day))
+}
+
+/// Returns whether the text starts with a year of this century.
+fn starts_with_year(text: &str) -> bool {
+    let first_group = text.split(['-', '.', '_']).next().unwrap_or_default();
+    // An odd length suggests a count of days since 1970.
+    text.starts_with(CENTURY) && first_group.len() >= 4 && first_group.len().is_multiple_of(2)
 }
 
 /// Returns whether `name` differs from `example` only in its digits, and in a suffix that does not

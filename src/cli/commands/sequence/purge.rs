@@ -28,7 +28,7 @@ fails with exit code 2. If it is interrupted, run it again.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Part of the names that precedes the date
+    /// Part of the names that precedes the date, or 20 if they start with the date
     #[arg(long)]
     prefix: SequenceName,
     /// First name to keep: the prefix followed by a date
