@@ -315,7 +315,7 @@ fn split_tables(surveys: &[Survey], selection: &Selection) -> Vec<Finding> {
     for ((table, column), schemas) in tables {
         if BTreeSet::from_iter(schemas.values()).len() > 1 {
             let what = format!("{table}.{column} has different sequences in different schemas");
-            let hint = "if those schemas are shards, see docs/reference/shards.md#repair-a-key";
+            let hint = "if those schemas are shards, see docs/operate/shards.md#repair-a-key";
             warnings.push(Finding::new(what, hint));
         }
     }

@@ -69,7 +69,7 @@ pub(crate) fn narrow_ranges(surveys: &[Survey]) -> Vec<Finding> {
             "nothing will renew the ranges, and the smallest, that of {key}, has only {size} ids"
         );
         let hint = "inserts fail at the end of a range, so first run `convert` with --table and a larger --range, \
-            or monitor the ranges; see docs/reference/shards.md#uninstall";
+            or monitor the ranges; see docs/operate/shards.md#uninstall";
         Some(Finding::new(what, hint).on(&survey.shard))
     };
     Finding::merge(surveys.iter().filter_map(warning).collect())

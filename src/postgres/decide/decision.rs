@@ -29,7 +29,7 @@ const LARGEST_RESERVE: u64 = 100_000_000;
 const NARROW_LEASE_DIVISOR: u64 = 200;
 
 const WIDEN_HINT: &str = "widen its keys and sequences, or add --skip for its tables; see \
-    docs/reference/shards.md#widen-a-key";
+    docs/operate/shards.md#widen-a-key";
 
 /// The change to a sequence in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

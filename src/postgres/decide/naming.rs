@@ -79,7 +79,7 @@ impl<'a> Names<'a> {
             return Err(Finding::new(
                 format!("{} could become {}", sequence.relation, names.join(" or ")),
                 "convert its table with --table, and pass the name that its other shards use to \
-                 --sequence; for a native key, see docs/reference/shards.md#repair-a-key",
+                 --sequence; for a native key, see docs/operate/shards.md#repair-a-key",
             ));
         };
         for key in keys {

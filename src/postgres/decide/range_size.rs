@@ -180,10 +180,10 @@ impl<'a> Room<'a> {
         let group = self.group;
         let total = sizes.total(group);
         let hint = if total > self.remaining() {
-            "choose a smaller --range, or see docs/reference/shards.md#widen-a-key"
+            "choose a smaller --range, or see docs/operate/shards.md#widen-a-key"
         } else if total > self.budget() && !group.is_only_table {
             "to let one run take more than 25% of them, select only this key with --table; otherwise see \
-             docs/reference/shards.md#widen-a-key"
+             docs/operate/shards.md#widen-a-key"
         } else {
             return Ok(());
         };

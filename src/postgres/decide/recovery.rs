@@ -1,7 +1,7 @@
 //! Decides whether the cluster has lost grants of one shared sequence, and the mark and the settings
 //! that recover it.
 //!
-//! The rules are those of "Recovery" in docs/reference/shards.md.
+//! The rules are those of "Recovery" in docs/operate/shards.md.
 
 use std::num::NonZeroU64;
 
@@ -20,7 +20,7 @@ const SMALLINT_MAX: u64 = i16::MAX.unsigned_abs() as u64;
 /// An id that no shard has leased may advance its sequence by this fraction of the remaining ids.
 const STRAY_DIVISOR: u64 = 10;
 const HINT: &str = "check --url; if this is the shards' cluster, run `highwater postgres convert` \
-    on all shards; see docs/reference/shards.md#recovery";
+    on all shards; see docs/operate/shards.md#recovery";
 
 impl Reading {
     /// Returns the lowest mark that covers the lost grants. The margin starts at the shards' ids and not
@@ -125,7 +125,7 @@ impl Group<'_> {
         };
         let hint = format!(
             "if that id is a mistake, correct the row or the native sequence that has it; otherwise \
-             {creation}advance the sequence as in docs/reference/shards.md#load-rows-with-their-ids"
+             {creation}advance the sequence as in docs/operate/shards.md#load-rows-with-their-ids"
         );
         Err(Finding::new(what, hint).on(shard))
     }

@@ -12,7 +12,7 @@ use crate::postgres::state::keys::{Key, Source};
 use crate::postgres::state::survey::Survey;
 
 pub(crate) const CONVERT_HINT: &str = "run `highwater postgres convert` on all shards";
-pub(crate) const REPAIR: &str = "docs/reference/shards.md#repair-a-key";
+pub(crate) const REPAIR: &str = "docs/operate/shards.md#repair-a-key";
 
 /// Returns a problem for each key whose shards do not or cannot share one sequence.
 pub(crate) fn disagreements(surveys: &[Survey], selection: &Selection) -> Vec<Finding> {
@@ -64,6 +64,6 @@ pub(crate) fn require_active(found: &SequenceStatusBody) -> Result<(), Finding> 
     }
     Err(Finding::new(
         format!("the sequence {} is retired", found.sequence),
-        "see docs/reference/shards.md#return-to-local-sequences",
+        "see docs/operate/shards.md#return-to-local-sequences",
     ))
 }

@@ -291,7 +291,7 @@ impl<'a> Comparison<'a> {
             self.obstacles.push(Finding::new(
                 "a shard is forgotten or was restored, and it may have had higher ids than the listed ones show",
                 "add --margin N, where N exceeds the ids that it could have leased since the last `convert`, or \
-                 the native ranges that release 0.8.0 has given it; see docs/reference/shards.md#recovery",
+                 the native ranges that release 0.8.0 has given it; see docs/operate/shards.md#recovery",
             ));
         }
     }

@@ -118,7 +118,8 @@ impl<'a> Plan<'a> {
         let new_server = (!is_native)
             .then(|| options.listener.for_new_server(surveys))
             .transpose();
-        obstacles.extend(new_server.clone().err());
+        let missing_link = new_server.clone().err();
+        obstacles.extend(missing_link.map(|problem| offer_native(problem, surveys, options)));
         Error::unless_empty(obstacles)?;
         preview.warnings = Finding::merge(preview.warnings);
         Ok(Self {
@@ -213,6 +214,24 @@ fn unswitchable_keys(survey: &Survey, selection: &Selection) -> Vec<Finding> {
         }
     }
     problems
+}
+
+/// Adds `--native` to the fixes for a missing link, unless the operator has chosen a buffer.
+fn offer_native(mut problem: Finding, surveys: &[Survey], options: &Options) -> Finding {
+    // The flag would conflict with these options.
+    if options.wanted.mode.is_some() || options.last_step == LastStep::Cap {
+        return problem;
+    }
+    // The flag would change the setting of these keys.
+    if surveys.iter().any(|it| it.linked_keys().next().is_some()) {
+        return problem;
+    }
+    problem.hint = format!(
+        "add --native, which needs no listener; if you create shards by copying them or need order \
+         across shards, see docs/guide/shards.md#choose-a-setting, and instead {}",
+        problem.hint
+    );
+    problem
 }
 
 /// Returns a finding for each object of a shard that would fail without one of these sequences.

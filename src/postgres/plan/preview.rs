@@ -182,7 +182,7 @@ impl PlannedSequence<'_> {
             warnings.push(Finding::new(
                 format!("a shard has local ids where {name} has granted ids, from {start} on"),
                 "list all shards, so that each discards its buffer, and then search for repeated \
-                 ids; see docs/reference/shards.md#keys-that-already-collide",
+                 ids; see docs/operate/shards.md#keys-that-already-collide",
             ));
         }
         let column_max = group.column_max();
@@ -215,7 +215,7 @@ fn recovery_warnings(sequences: &[PlannedSequence<'_>]) -> Vec<Finding> {
             "the recovered marks cover only the listed shards, and not the ids that workers have \
              leased from the same sequences",
             "if workers use them, add a --margin that covers those ids, or afterwards run `highwater \
-             sequence advance` before they reconnect; see docs/reference/shards.md#recovery",
+             sequence advance` before they reconnect; see docs/operate/shards.md#recovery",
         ),
     ];
     let mut parts = sequences.iter().flat_map(|it| &it.group.parts);

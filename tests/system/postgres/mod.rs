@@ -94,6 +94,7 @@ postgres_tests! {
     check_finds_each_problem: "test_convert.Check",
     guard_and_stand_in_work_as_documented: "test_guard",
     recipes_of_the_shard_pages_work: "test_shard_guide.Recipes",
+    native_recipes_of_the_shard_pages_work: "test_shard_guide.NativeRecipes",
     #[ignore = "extends the unit tests of connections: run scripts/test-release"]
     commands_connect_as_psql_does: "test_connections",
     #[ignore = "tests an application: run scripts/test-release"]

@@ -1,9 +1,12 @@
-"""The text of the two pages about shards."""
+"""The text of the pages about shards."""
 
+from pages import block
 from tools import ROOT
 
 GUIDE = (ROOT / "docs/guide/shards.md").read_text()
 REFERENCE = (ROOT / "docs/reference/shards.md").read_text()
+RUNBOOKS = (ROOT / "docs/operate/shards.md").read_text()
+BUFFERED_RENUMBERING = block(RUNBOOKS, "Keys that already collide").replace("nextval", "highwater.next_id")
 # Release 0.7.0 documented this return to local sequences, for the mark 2000000 and the first of 2 shards.
 RELEASED_RETURN = """
     CREATE SEQUENCE photos_id_seq START 2000001 INCREMENT 2 OWNED BY photos.id;

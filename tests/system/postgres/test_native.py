@@ -7,7 +7,7 @@ from conversion import CHECK_FAILED, CONFLICT, MARGIN, Conversion, Database
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import block
-from shard_pages import REFERENCE
+from shard_pages import RUNBOOKS
 from tools import ROOT, run
 
 BOUNDS = "SELECT ARRAY[min_value, max_value] FROM pg_sequences WHERE sequencename = 'photos_id_seq'"
@@ -170,12 +170,12 @@ class Ranges(Native):
         shard.run("INSERT INTO photos SELECT FROM generate_series(1, 400)")
 
         with shard.connect() as app:
-            ((*_, share),) = app.execute(block(REFERENCE, "Native sequences")).fetchall()
+            ((*_, share),) = app.execute(block(RUNBOOKS, "Monitor the ranges")).fetchall()
 
         self.assertAlmostEqual(float(share), 0.6, delta=0.01)
         self.server.run("CREATE ROLE monitor LOGIN IN ROLE pg_monitor")
         with shard.connect("monitor") as monitor:
-            self.assertEqual(monitor.execute(block(REFERENCE, "Native sequences")).fetchone()[-1], 0)
+            self.assertEqual(monitor.execute(block(RUNBOOKS, "Monitor the ranges")).fetchone()[-1], 0)
 
     def test_ranges_of_many_shards_leave_most_ids_of_a_narrow_key(self):
         schemas = [f"CREATE SCHEMA s{number}; CREATE TABLE s{number}.photos (id serial)" for number in range(40)]

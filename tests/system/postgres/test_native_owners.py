@@ -9,7 +9,7 @@ from conversion import CHECK_FAILED, CONFLICT, Database
 from nodes import wait_until
 from postgres import Postgres, programs, unprivileged
 from psycopg import errors
-from shard_pages import REFERENCE
+from shard_pages import RUNBOOKS
 from test_damage import NEWEST_POSTGRES
 from test_native import BOUNDS, Native
 from tools import run
@@ -56,7 +56,7 @@ class Event(Native):
         """Checks that the manual admits that `check` passes after the event, and that --renew gives new ids."""
         address = self.address_on(server)
         output = self.check(address)
-        self.assertRegex(REFERENCE, rf"\n\| [^|]*{event}[^|]* \| (Passes|Warns) \| [^|]*--renew")
+        self.assertRegex(RUNBOOKS, rf"\n\| [^|]*{event}[^|]* \| (Passes|Warns) \| [^|]*--renew")
 
         self.convert(address, "--renew")
 

@@ -1,4 +1,4 @@
-"""Recovers a lost or restored cluster from its shards, as in "Recovery" of docs/reference/shards.md."""
+"""Recovers a lost or restored cluster from its shards, as in "Recovery" of docs/operate/shards.md."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from conversion import CHECK_FAILED, CONFLICT
 from nodes import PATIENCE, PROGRAM, cli, wait_until
 from orm_support import class_scope
 from pages import block, commands
-from shard_pages import REFERENCE
+from shard_pages import RUNBOOKS
 from shards import ListeningCluster, take, value
 
 SHARDS = ("shard1", "shard2")
@@ -87,8 +87,8 @@ class Recovery(IdCase):
         self.start_nodes()
 
     def recover(self, *options, code=0):
-        """Runs the command of the reference, and returns its standard output and error."""
-        ((command, _),) = commands(block(REFERENCE, "Recovery", "console"))
+        """Runs the command of the runbook, and returns its standard output and error."""
+        ((command, _),) = commands(block(RUNBOOKS, "Recovery", "console"))
         program, *arguments = shlex.split(command)
         self.assertEqual(program, "highwater")
         variables = {

@@ -1,4 +1,4 @@
-"""Runs the commands and recipes of docs/guide/shards.md and docs/reference/shards.md as they are printed, with TLS."""
+"""Runs the commands and recipes of the pages about shards as they are printed, with TLS."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from orm_support import class_scope
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import block, commands, output_pattern, span
-from shard_pages import GUIDE, REFERENCE, RELEASED_RETURN
+from shard_pages import BUFFERED_RENUMBERING, GUIDE, REFERENCE, RELEASED_RETURN, RUNBOOKS
 from shards import INSERT
 
 Printed = namedtuple("Printed", "output screen")
@@ -22,7 +22,7 @@ MARGIN = 1_000_000
 CA = "/etc/postgresql/highwater-ca.crt"
 CONVERT = "highwater postgres convert shard1 shard2 --yes"
 CHECK = "highwater postgres check shard1 shard2"
-((FIRST_CONVERT, _),) = commands(block(GUIDE, "Convert", "console"))
+((FIRST_CONVERT, _),) = commands(block(GUIDE, "Convert with a buffer", "console"))
 # Runs the binary with a timeout that suits a busy machine.
 PATIENT_PROGRAM = f"""
 highwater() {{
@@ -145,7 +145,7 @@ class Recipes(Pages):
         self.sql(INSERT)
 
     def convert(self):
-        self.follow(GUIDE, "Convert")
+        self.follow(GUIDE, "Convert with a buffer")
 
     def return_to_local_sequences(self, mark):
         for number, shard in enumerate(SHARDS, 1):
@@ -160,11 +160,17 @@ class Recipes(Pages):
 
         self.assert_shared(self.sql(INSERT))
 
+    def test_prompt_warns_that_a_child_row_can_lose_its_parent(self):
+        self.assertIn("pg_get_serial_sequence will return null", self.shell(FIRST_CONVERT).screen)
+
+        parent = span(GUIDE, "currval(pg_get").replace("…", "'photos', 'id'")
+        self.assertEqual(self.sql(f"SELECT {parent}"), [None, None])
+
     def test_maximum_age_replaces_the_reserve_until_a_reserve_is_chosen(self):
         self.convert()
 
         self.follow(GUIDE, "Cover an outage")
-        self.follow(GUIDE, "Keep it converted")
+        self.follow(GUIDE, "Convert new tables")
         self.assertEqual(self.sql("SELECT max_age_seconds FROM highwater.reserves()"), [1, 1])
         ids = self.sql(INSERT)
 
@@ -201,7 +207,7 @@ class Recipes(Pages):
         self.sql("CREATE TABLE jobs (id serial)")
         self.sql(block(REFERENCE, "Keys\n"))
 
-        self.follow(GUIDE, "Keep it converted")
+        self.follow(GUIDE, "Convert new tables")
 
         self.assertEqual(self.sql(INSERT.replace("photos", "jobs")), [1, 1])
         for options in self.sql("SELECT umoptions FROM pg_user_mappings", user="postgres"):
@@ -217,7 +223,7 @@ class Recipes(Pages):
         self.assertEqual(self.sql(insert), [5001, 5001])
         self.sql(function.format("highwater.next_id('photos_id_seq')"))
         ids = self.sql(insert)
-        self.follow(GUIDE, "Keep it converted")
+        self.follow(GUIDE, "Convert new tables")
 
         self.assert_shared(ids + self.sql(insert) + self.sql(INSERT), above=3_000_000)
 
@@ -229,8 +235,8 @@ class Recipes(Pages):
                 self.sql(f"SET highwater.guard = off; ALTER TABLE photos ALTER id {mistake}", ["shard2"])
                 self.assertIn("#repair-a-key", self.shell(CHECK, code=10).screen)
 
-                self.sql(block(REFERENCE, "Repair a key"), ["shard2"])
-                self.follow(GUIDE, "Keep it converted")
+                self.sql(block(RUNBOOKS, "Repair a key"), ["shard2"])
+                self.follow(GUIDE, "Convert new tables")
 
                 self.assert_shared(self.sql(INSERT))
 
@@ -239,7 +245,7 @@ class Recipes(Pages):
         self.sql("INSERT INTO photos VALUES (5000000)", ["shard1"])
         self.shell(CHECK, code=10)
 
-        self.follow(REFERENCE, "Load rows")
+        self.follow(RUNBOOKS, "Load rows")
 
         self.shell(CHECK)
         self.assert_shared(self.sql(INSERT), above=5_000_000)
@@ -248,7 +254,7 @@ class Recipes(Pages):
         self.convert()
         for dump, afterwards in [
             ("pg_dump --data-only", "highwater postgres discard shard1"),
-            (f"{span(REFERENCE, 'pg_dump --exclude-schema')} --data-only", "true"),
+            (f"{span(RUNBOOKS, 'pg_dump --exclude-schema')} --data-only", "true"),
         ]:
             with self.subTest(dump):
                 self.shell(f"{dump} shard1 > rows.sql")
@@ -269,8 +275,8 @@ class Recipes(Pages):
         self.assertEqual(self.sql(INSERT, SHARDS * 2), [mark + 1, mark + 2, mark + 3, mark + 4])
         self.shell(CONVERT, code=4)
 
-        self.shell(f"{CONVERT} {span(REFERENCE, '--table photos --sequence')}")
-        self.follow(GUIDE, "Keep it converted")
+        self.shell(f"{CONVERT} {span(RUNBOOKS, '--table photos --sequence')}")
+        self.follow(GUIDE, "Convert new tables")
         self.assert_shared(self.sql(INSERT), above=max(*ids, mark + 4))
 
     def test_shards_return_to_local_sequences_without_the_cluster(self):
@@ -287,7 +293,7 @@ class Recipes(Pages):
         self.convert()
         ids = self.sql(INSERT)
 
-        self.follow(REFERENCE, "Uninstall", warning="nothing will renew")
+        self.follow(RUNBOOKS, "Uninstall", warning="nothing will renew")
 
         self.assertEqual(self.sql("SELECT to_regnamespace('highwater')"), [None, None])
         self.assert_shared(ids + self.sql("SELECT nextval('photos_id_seq')"))
@@ -298,7 +304,7 @@ class Recipes(Pages):
         self.node.kill()
         self.node = Node(self)
 
-        self.shell(f"unset HIGHWATER_CA_CERT; {commands(block(REFERENCE, 'Uninstall', 'console'))[0][0]}")
+        self.shell(f"unset HIGHWATER_CA_CERT; {commands(block(RUNBOOKS, 'Uninstall', 'console'))[0][0]}")
 
         self.assert_shared(self.sql(INSERT), above=max(ids))
 
@@ -306,14 +312,87 @@ class Recipes(Pages):
         self.sql("CREATE TABLE likes (photo_id integer REFERENCES photos); INSERT INTO likes VALUES (5000)")
         self.convert()
         new = self.sql(INSERT)
-        start = int(re.search(r"(?i)start\W+(\d+)", self.shell(span(REFERENCE, "highwater sequence show")).output)[1])
+        start = int(re.search(r"(?i)start\W+(\d+)", self.shell(span(RUNBOOKS, "highwater sequence show")).output)[1])
 
-        self.sql(block(REFERENCE, "Keys that already collide").replace("1000000", str(start - 1)), ["shard2"])
+        self.sql(BUFFERED_RENUMBERING.replace("1000000", str(start - 1)), ["shard2"])
 
         kept, renumbered = self.sql("TABLE likes")
         self.assertCountEqual(self.sql("TABLE photos"), [kept, renumbered, *new])
         self.assert_shared([renumbered, *new])
         self.shell(CHECK)
+
+
+class NativeRecipes(Pages):
+    def create(self, key="serial"):
+        self.sql(f"CREATE TABLE photos (id {key} PRIMARY KEY); SELECT setval('photos_id_seq', 4999)")
+        self.sql(INSERT)
+
+    def test_first_error_offers_both_settings_and_the_guide_keeps_the_keys_native(self):
+        self.create()
+        self.assertRegex(self.shell(CONVERT, code=4).screen, "(?s)add --native.*#choose-a-setting.*add --listener")
+        self.assertNotIn("--native", self.shell(f"{CONVERT} --reserve 1h", code=4).screen)
+
+        self.follow(GUIDE, "Convert\n")
+        self.sql("CREATE SEQUENCE albums_seq; CREATE TABLE albums (id bigint PRIMARY KEY)")
+        self.follow(GUIDE, "Keep it converted")
+        self.node.kill()
+
+        self.assert_shared(self.sql(INSERT))
+        self.assert_shared(self.sql("SELECT nextval('albums_seq')"))
+
+    def test_flag_makes_a_buffered_key_native_unless_its_table_is_skipped(self):
+        self.create()
+        self.shell(FIRST_CONVERT)
+        self.sql("CREATE TABLE albums (id serial PRIMARY KEY)")
+        is_native = "SELECT pg_get_serial_sequence('photos', 'id') IS NOT NULL"
+
+        self.shell(f"{CONVERT} --native --skip photos")
+        self.assertEqual(self.sql(is_native), [False, False])
+
+        self.follow(GUIDE, "Keep it converted")
+        self.assertEqual(self.sql(is_native), [True, True])
+
+    def test_small_range_keeps_a_wide_key_within_an_integer_and_convert_renews_it(self):
+        self.create("bigserial")
+        convert = f"{CONVERT} --native {span(GUIDE, '--range 1')}"
+        self.shell(convert)
+        ids = self.sql(INSERT)
+        self.sql("SELECT setval('photos_id_seq', nextval('photos_id_seq') + 8000000)")
+        self.shell(CHECK, code=10)
+
+        self.assertNotIn("warning", self.shell(convert).screen)
+
+        self.shell(CHECK)
+        self.assert_shared(ids + self.sql(INSERT))
+        self.assertLess(max(self.sql("SELECT max_value FROM pg_sequences WHERE schemaname = 'public'")), 2**31)
+
+    def test_renumbered_rows_move_with_copy_but_not_with_a_dump(self):
+        self.create("bigint GENERATED ALWAYS AS IDENTITY")
+        self.sql("CREATE TABLE likes (photo_id bigint REFERENCES photos); INSERT INTO likes VALUES (5000)")
+        self.shell(f"{CONVERT} --native")
+        unlock, lock = (span(RUNBOOKS, f"ALTER TABLE photos ALTER id SET GENERATED {it}") for it in ("BY", "ALWAYS"))
+        for statement in [unlock, block(RUNBOOKS, "Keys that already collide"), lock]:
+            self.sql(statement, ["shard2"])
+        dump = f"{span(RUNBOOKS, 'pg_dump --data-only')} -t photos shard1 | psql -X1 -v ON_ERROR_STOP=1 shard2"
+        self.assertIn("setval", self.shell(dump, code=3).screen)
+
+        self.follow(RUNBOOKS, "Move rows")
+
+        self.assertCountEqual(self.sql("TABLE photos", ["shard2"]), self.sql("TABLE likes"))
+        self.shell(CHECK)
+
+    def test_owner_restores_a_dump_only_without_its_owners(self):
+        self.create()
+        self.shell(f"{CONVERT} --native")
+        ((restore, _),) = commands(block(RUNBOOKS, "Restore a dump", "console"))
+        as_owner = f"export PGUSER=app; {restore}"
+        self.shell(as_owner.replace("--no-owner", ""), code=1)
+        self.shell("dropdb restored")
+
+        self.shell(as_owner)
+
+        self.shell("highwater postgres convert shard1 shard2 restored --yes")
+        self.assert_shared(self.sql(INSERT, [*SHARDS, "restored"]))
 
 
 class Django(Pages):
@@ -343,8 +422,8 @@ class Django(Pages):
         self.manage("makemigrations shop", ["shard1"])
         self.manage("migrate")
         self.assertIn("shop_album.id counts locally", self.shell(CHECK, code=10).screen)
-        self.follow(REFERENCE, "Widen a key")
-        self.follow(GUIDE, "Keep it converted")
+        self.follow(RUNBOOKS, "Widen a key")
+        self.follow(GUIDE, "Convert new tables")
         self.assert_shared(self.save("Album"))
         self.shell(f"highwater sequence advance photos_id_seq {2**31} && highwater postgres discard shard1 shard2")
         wide = self.sql(INSERT)

@@ -8,7 +8,7 @@ import psycopg
 from nodes import Case
 from postgres import Postgres
 from pages import block, span
-from shard_pages import GUIDE, REFERENCE
+from shard_pages import GUIDE, REFERENCE, RUNBOOKS
 from shards import ListeningCluster
 from tools import MODULES, ROOT, TSC, run
 
@@ -226,7 +226,7 @@ class Drizzle(NodeTool):
     def test_edited_migration_runs_on_a_shard_and_on_a_development_database(self):
         first = self.generate(DRIZZLE_IDENTITY)
         generated = self.generate(span(GUIDE, "id: bigint"))
-        edited = STAND_IN + block(REFERENCE, "Migration files")
+        edited = STAND_IN + block(RUNBOOKS, "Migration files")
         self.server.run(first)
         self.convert()
 

@@ -13,8 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 from nodes import Case, Node, cli, wait_until
 from postgres import Postgres, programs
 from psycopg import errors
-from pages import block, commands, output_pattern
-from shard_pages import REFERENCE, RELEASED_RETURN
+from pages import commands, output_pattern
+from shard_pages import BUFFERED_RENUMBERING, RELEASED_RETURN
 from shards import INSERT, SCRIPT, value
 from tools import ROOT, run
 
@@ -324,7 +324,7 @@ class Conversion(Scripts):
             INSERT INTO photos (original) VALUES (NULL), (1); INSERT INTO likes VALUES (1, 2)"""
         self.create_tables(more=more)
         self.convert()
-        recipe = block(REFERENCE, "Keys that already collide")
+        recipe = BUFFERED_RENUMBERING
         recipe = recipe.replace("SET photo_id =", "SET thumbnail = photo_key(thumbnail), photo_id =")
         recipe = recipe.replace("SET id =", "SET original = photo_key(original), id =")
 
@@ -339,7 +339,7 @@ class Conversion(Scripts):
         self.insert()
         self.convert()
         shard = self.shards[1]
-        (self.home / "keys.sql").write_text(block(REFERENCE, "Keys that already collide"))
+        (self.home / "keys.sql").write_text(BUFFERED_RENUMBERING)
         psql = f"psql -Xq {shlex.quote(shard.address())}"
         self.shell(f"{psql} -f keys.sql")
         shard.run("CREATE SCHEMA other; CREATE TABLE other.photos AS SELECT 1::bigint AS id")
@@ -360,7 +360,7 @@ class Conversion(Scripts):
         self.assertIsNone(self.follow(1, 2, 4, 5, only=slice(1, None)))
         limit = json.loads((self.home / "margins.json").read_text())["margins"][0]["limit"]
         second.run("INSERT INTO likes VALUES (1)")
-        second.run(block(REFERENCE, "Keys that already collide").replace("1000000", str(limit)))
+        second.run(BUFFERED_RENUMBERING.replace("1000000", str(limit)))
 
         ((renumbered,),) = second.run("SELECT photo_id FROM likes")
         self.shards += [first, second]

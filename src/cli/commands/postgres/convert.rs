@@ -23,10 +23,13 @@ use crate::postgres::state::buffer::Mode;
 
 const EXAMPLES: &str = "\
 Examples:
-  highwater postgres convert shard1 shard2 --listener ids1,ids2,ids3
-  highwater postgres convert postgresql://admin@db{1,2,3}/shop --yes
-  highwater postgres convert shard1 shard2 --table events --max-age 1s
   highwater postgres convert shard1 shard2 --native
+  highwater postgres convert postgresql://admin@db{1,2,3}/shop --native --yes
+  highwater postgres convert shard1 shard2 --listener ids1,ids2,ids3
+  highwater postgres convert shard1 shard2 --table events --max-age 1s
+
+Choose --native, unless you create shards by copying them or need order across
+shards. Without it, the first run gives each key a buffer, and needs --listener.
 
 List all shards, because one that is left out keeps counting locally. Writers
 keep running. Run the command again to finish an interrupted conversion, to add
@@ -81,7 +84,7 @@ pub(super) struct Args {
     /// Instead of a reserve, use each id within this time, which orders ids across shards
     #[arg(long, value_name = "TIME", conflicts_with = "reserve", value_parser = milliseconds(100, HOUR_MS))]
     max_age: Option<u64>,
-    /// Instead of a buffer, give each shard's own sequence a large range, which works with any framework
+    /// Instead of a buffer, give each shard's own sequence a large range; applies to all selected keys
     #[arg(long, conflicts_with_all = ["reserve", "max_age", "no_switch"])]
     native: bool,
     /// Ids in each native range [default: 10^12, or 1/128 of the remaining ones if that is less]
@@ -210,7 +213,10 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
             .iter()
             .any(|it| it.mode != Some(Mode::Native))
         {
-            effect.push_str(" Code that names their local sequences will fail.");
+            effect.push_str(
+                " A key with a buffer has no local sequence: code that names the sequence will \
+                 fail, and pg_get_serial_sequence will return null.",
+            );
         }
         confirm(effect, output)?;
     }

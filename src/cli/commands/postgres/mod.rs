@@ -22,6 +22,7 @@ use crate::postgres::shard::Shard;
 
 const EXAMPLES: &str = "\
 Examples:
+  highwater postgres convert shard1 shard2 --native
   highwater postgres convert shard1 shard2 --listener ids1,ids2,ids3
   highwater postgres check shard1 shard2
   highwater postgres detach staging
