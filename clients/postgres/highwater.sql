@@ -352,7 +352,7 @@ END $$;
 -- 3. Buffers
 --
 -- A buffer has a current range and a spare one. It keeps them in 7 registers, which are sequences,
--- because no rollback affects those and every connection sees a change immediately:
+-- because a rollback does not undo nextval or setval, and every connection sees a change immediately:
 --
 --   last          The last id of the current range, negated.
 --   ticket        The seal of that id, minus the number of ids left in the range. nextval takes one.
@@ -372,20 +372,26 @@ END $$;
 -- A caller takes an id without a lock. Every other change holds the buffer's lock.
 --
 -- * Concurrent callers. nextval returns each ticket once. A caller reads `last`, then takes a ticket, and
---   then advances `counter`. A new range clears `ticket`, writes `counter` and `last`, and then `ticket`.
---   Ranges ascend, so a caller with the ticket of a later range finds `counter` above its `last`. It
---   drops that ticket, even if the two seals happen to be equal.
+--   then advances `counter`. A new range clears `ticket`, because the old one could pass the test with the
+--   new `last`. It writes `counter` and `last` in either order, and then `ticket`. Ranges ascend, so a
+--   caller with the ticket of a later range finds `counter` above its `last`. It drops that ticket, even
+--   if the two seals happen to be equal. Ranges descend in one case, which only the seals protect: a
+--   slow refill begins in a buffer without ranges, which then gets later ones and loses them again.
 -- * Cancellation. A range is removed from its old place before it is written to the new one, and its
 --   seal is written last. A change that stops halfway only loses ids.
 -- * Copies and restores. A value from another database fails the test, whichever other registers have
 --   changed. Only this database's own earlier values pass it, as they would rewind a serial.
 -- * Scripts that adjust every sequence. ALTER SEQUENCE on `ticket` changes the fingerprint. A margin
---   breaks the seal of an id, and removes ids from a count.
+--   breaks the seal of an id, and removes ids from a count. A rollback of ALTER SEQUENCE also undoes the
+--   transaction's later changes to that register. Unless the transaction has altered `ticket` too, that
+--   earlier value can pass the test and repeat ids, as it would in a serial.
 -- * Upgrades. A running function of release 0.7.0 takes the ids from `counter` up to `last`, so `last`
 --   is negative. It can also take the first id of the spare range, which it then removes.
 --
 -- Seals are negative and stamps are below 2^62, so that no register looks like an almost exhausted
 -- sequence. A negative stamp would overflow in release 0.7.0.
+--
+-- docs/internals/shards.md lists the test of each rule.
 
 -- Returns the name of a register. A sequence's name can be longer than an identifier.
 CREATE OR REPLACE FUNCTION highwater.register_name(sequence_name text, register text) RETURNS text
@@ -410,7 +416,7 @@ CREATE OR REPLACE FUNCTION highwater.location_of(ticket regclass) RETURNS bigint
 RETURN hashtextextended(pg_relation_filepath(ticket) COLLATE "C", interval_hash_extended(pg_postmaster_start_time() - '2000-01-01Z', 0));
 
 -- Returns 62 bits that differ in every copy of a buffer. A crash of one process loses the end of the WAL
--- without changing the server's start, but it resets the statistics. PostgreSQL does not promise that, so
+-- without changing the server's start, but it resets the statistics, as PostgreSQL's manual states.
 -- src/postgres/state/database.rs has the newest release that the tests have crashed.
 CREATE OR REPLACE FUNCTION highwater.fingerprint_at(location bigint) RETURNS bigint
 RETURN 4611686018427387903 & interval_hash_extended(pg_stat_get_bgwriter_stat_reset_time() - '2000-01-01Z', location);
