@@ -63,6 +63,7 @@ postgres_tests! {
     column_default_works_as_documented: "test_default",
     shards_repeat_no_id_through_faults: "test_shards.Faults",
     buffers_work_as_documented: "test_buffer",
+    buffer_needs_each_rule: "test_buffer_rules",
     copies_do_not_use_the_buffer_of_their_source: "test_copies.Copies",
     restore_from_another_shard_supplies_no_id: "test_foreign_registers.Restores",
     #[ignore = "tests availability: run scripts/test-release"]
