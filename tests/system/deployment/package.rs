@@ -61,6 +61,7 @@ impl Machine {
             grep -q '^#compdef highwater' zsh/*/_highwater
             grep -q '^complete -c highwater' fish/vendor_completions.d/highwater.fish
             zgrep -q '^==== imbl .*MPL' doc/highwater/THIRD-PARTY-LICENSES*
+            doc/highwater/examples/migrate/auto-increment.sh --help
             grep -q 'MIT License' doc/highwater/copyright doc/highwater/LICENSE-MIT
             id highwater"
         ));

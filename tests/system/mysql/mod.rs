@@ -7,20 +7,43 @@ use crate::clients::python::assert_unittest_passes;
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/mysql");
 const MYSQL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/tools/mysql/bin");
 
+async fn assert_passes_on_mariadb(tests: &str) {
+    assert_unittest_passes(Path::new(TESTS), tests, &[]).await;
+}
+
+async fn assert_passes_on_mysql(tests: &str) {
+    let programs = ("HIGHWATER_TEST_MYSQL", MYSQL);
+    assert_unittest_passes(Path::new(TESTS), tests, &[programs]).await;
+}
+
 #[tokio::test]
 async fn band_recipe_moves_writers_on_mariadb() {
-    assert_unittest_passes(Path::new(TESTS), "test_bands.UnderLoad", &[]).await;
+    assert_passes_on_mariadb("test_bands.UnderLoad").await;
 }
 
 #[tokio::test]
 #[ignore = "extends the recipe under load: run scripts/test-release"]
 async fn band_recipe_survives_mistakes_on_mariadb() {
-    assert_unittest_passes(Path::new(TESTS), "test_bands.Recipe", &[]).await;
+    assert_passes_on_mariadb("test_bands.Recipe").await;
+}
+
+#[tokio::test]
+#[ignore = "extends the recipe under load: run scripts/test-release"]
+async fn band_recipe_fits_other_setups_on_mariadb() {
+    assert_passes_on_mariadb("test_bands.Setups").await;
+    assert_passes_on_mariadb("test_bands.ReleasedBands").await;
 }
 
 #[tokio::test]
 #[ignore = "tests another server: run scripts/test-release"]
 async fn band_recipe_moves_writers_and_survives_mistakes_on_mysql() {
-    let programs = ("HIGHWATER_TEST_MYSQL", MYSQL);
-    assert_unittest_passes(Path::new(TESTS), "test_bands", &[programs]).await;
+    assert_passes_on_mysql("test_bands.UnderLoad").await;
+    assert_passes_on_mysql("test_bands.Recipe").await;
+}
+
+#[tokio::test]
+#[ignore = "tests another server: run scripts/test-release"]
+async fn band_recipe_fits_other_setups_on_mysql() {
+    assert_passes_on_mysql("test_bands.Setups").await;
+    assert_passes_on_mysql("test_bands.ReleasedBands").await;
 }

@@ -1,38 +1,55 @@
-"""Runs the recipe for an AUTO_INCREMENT column in docs/guide/migrate.md as it is printed."""
+"""Runs the recipe for an AUTO_INCREMENT column in docs/guide/migrate.md, and the mistakes that an operator can make."""
 
-import os
-import shutil
-import subprocess
+import json
+import shlex
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 
 import highwater
 import pymysql
-from nodes import Case, Node, wait_until
-from orm_support import class_scope
-from pages import block, commands, output_pattern, span
-from servers import Server
-from tools import ROOT
+from nodes import wait_until
+from pages import span
+from recipe import (
+    BANDS,
+    BEGIN,
+    CHECK,
+    FINISH,
+    GAP,
+    GENERATE,
+    IN_A_BAND,
+    OUTSIDE_BAND,
+    PREVIEW,
+    REFERENCE,
+    REJECT,
+    RETIRE,
+    SPARE_BAND,
+    Shards,
+    edit,
+    examples,
+)
+from servers import MYSQL, Server
+from tools import run
 
-GUIDE = (ROOT / "docs/guide/migrate.md").read_text()
-REFERENCE = (ROOT / "docs/reference/import.md").read_text()
-REHEARSE = "MySQL AUTO_INCREMENT column"
-GIVE_BANDS = "1. Give each shard a band"
-CREATE = "2. Create the sequence"
-REJECT = "3. Move the writers"
-ADVANCE = "4. Continue above the bands"
-RETIRE = "Retire the triggers"
-NEW_BAND = "If a band or the gap is full"
-IN_A_BAND = span(GUIDE, "the explicit id is in")
-OUTSIDE_BAND = span(GUIDE, "the generated id is outside")
-BANDS = [range(1_000_000, 2_000_000), range(2_000_000, 3_000_000)]
-SPARE_BAND = range(3_000_000, 4_000_000)
-SCHEMA = [
-    "CREATE TABLE comments (id int unsigned AUTO_INCREMENT PRIMARY KEY, body text)",
-    "CREATE TABLE likes (comment int unsigned, FOREIGN KEY (comment) REFERENCES comments (id))",
-]
-GENERATE = ["INSERT INTO comments VALUES ()", "SELECT LAST_INSERT_ID()"]
+BOTH = "shard1/blog shard2/blog"
+DJANGO_SETTINGS = """
+import pymysql
+pymysql.version_info = (2, 2, 1, "final", 0)
+pymysql.install_as_MySQLdb()
+INSTALLED_APPS = ["blog"]
+DATABASES = {databases}
+HIGHWATER = {cluster}
+"""
+DJANGO_MODEL = """
+from django.db import models
+from highwater.django import IdField
+
+class Comment(models.Model):
+    id = {key}
+
+    class Meta:
+        db_table = "comments"
+"""
 # The client's errors for a server that cannot be reached or has closed the connection.
 DISCONNECTED = {2003, 2006, 2013}
 
@@ -70,62 +87,8 @@ class Writer:
         wait_until(lambda: len(self.ids) >= wanted or self.result.done() and self.result.result())
 
 
-class Shards(Case):
-    """Two servers. Each test has new tables and a new cluster. The second shard's table has never had a row."""
-
-    @classmethod
-    def setUpClass(cls):
-        scope = class_scope(cls)
-        cls.servers = [Server(scope, 1, has_replicas=True), Server(scope, 2)]
-
-    def setUp(self):
-        self.shards = list(self.servers)
-        for shard in self.shards:
-            shard.run("DROP DATABASE IF EXISTS blog", "CREATE DATABASE blog", "USE blog", *SCHEMA, database=None)
-        # Only the counter records the highest id.
-        self.shards[0].run("INSERT INTO comments (id) VALUES (1), (5000)", "DELETE FROM comments WHERE id = 5000")
-        self.node = Node(self)
-        self.home = self.directory()
-        shutil.copy(ROOT / "examples/migrate/band.sql", self.home)
-
-    def shell(self, command, succeeds=True):
-        hosts = "".join(f'shard{n}) shift 2; {shard.client()} "$@";; ' for n, shard in enumerate(self.shards, 1))
-        script = f'mysql() {{ case $2 in {hosts} esac; }}\nhighwater() {{ "$PROGRAM" "$@" --timeout 40s; }}\n{command}'
-        variables = {
-            "PATH": os.environ["PATH"],
-            "PROGRAM": os.environ["HIGHWATER_TEST_PROGRAM"],
-            "HIGHWATER_URL": self.node.url,
-            "HIGHWATER_TOKEN_FILE": self.node.admin_token,
-        }
-        streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        done = subprocess.run(["sh", "-c", script], cwd=self.home, env=variables, text=True, **streams)
-        self.assertEqual(done.returncode == 0, succeeds, f"{command}\n{done.stdout}")
-        return done.stdout
-
-    def commands(self, heading):
-        return [command for command, _ in commands(block(GUIDE, heading, "console"))]
-
-    def follow(self, *headings):
-        for heading in headings:
-            for command, documented in commands(block(GUIDE, heading, "console")):
-                self.assertRegex(self.shell(command).strip(), output_pattern(documented), command)
-
-    def lease(self):
-        return int(self.node.cli("next", "comments"))
-
-    def generate(self, shard):
-        return self.shards[shard].run(*GENERATE)[0]
-
-    def assert_generates_nothing(self, shard, cause):
-        rows = self.shards[shard].run("SELECT id FROM comments")
-        for verb in ("INSERT", "REPLACE"):
-            with self.assertRaisesRegex(pymysql.MySQLError, cause):
-                self.shards[shard].run(f"{verb} INTO comments VALUES ()")
-        self.assertEqual(self.shards[shard].run("SELECT id FROM comments"), rows)
-
-
 class UnderLoad(Shards):
-    def test_writers_move_through_a_crash_of_a_shard_without_a_failed_insert_or_a_repeat(self):
+    def test_writers_move_through_slips_and_a_crash_without_a_failed_insert_or_a_repeat(self):
         pool = self.enterContext(ThreadPoolExecutor(4))
         # The second shard stays without a row until it has its band.
         writers = [Writer(pool, self.shards[0]) for _ in range(2)]
@@ -139,19 +102,32 @@ class UnderLoad(Shards):
             writer.sequence = self.node.client(self.node.admin_token).sequence("comments")
             wait_for_rows()
 
+        # The counters that the preview has read become stale.
+        self.follow(PREVIEW)
         wait_for_rows()
-        self.follow(REHEARSE, GIVE_BANDS, CREATE)
+        # A shard is left out.
+        self.assert_fails(edit(BEGIN, BOTH, "shard2/blog"), "list every shard")
+        self.assert_nothing_changed()
+        # The step fails on one shard, and is repeated for that shard alone.
+        with self.open_transaction(1):
+            self.assert_fails(BEGIN[0], "Lock wait timeout")
+        self.shell("highwater next comments", succeeds=False)
+        self.assert_fails(edit(BEGIN, "--shards 2 comments shard1/blog", "--shards 1 comments"), "list every shard")
+        # The width changes after the first shard has its band.
+        self.assert_fails(f"{BEGIN[0]} --band-size 20000000", "cannot change")
+        self.follow(BEGIN)
+
         writers += [Writer(pool, self.shards[1]) for _ in range(2)]
         move(writers[0])
         move(writers[2])
         self.shards[1].kill()
         self.shards[1].start()
         wait_for_rows()
+        self.follow(CHECK)
         move(writers[1])
         move(writers[3])
-        self.follow(REJECT)
-        self.shell(self.commands(ADVANCE)[0])
-        wait_until(lambda: all(writer.ids[-1] > SPARE_BAND[-1] or writer.result.done() for writer in writers))
+        self.follow(REJECT, FINISH)
+        wait_until(lambda: all(writer.ids[-1] > BANDS[-1][-1] or writer.result.done() for writer in writers))
         self.follow(RETIRE)
         wait_for_rows()
         for writer in writers:
@@ -164,26 +140,174 @@ class UnderLoad(Shards):
         self.assertEqual(len(set(stored)), len(stored))
         self.assertEqual(set(ids) - set(stored), {5000})
         self.assertEqual([writer.disconnections > 0 for writer in writers], [False, False, True, True])
-        for band in BANDS:
+        for band in BANDS[:2]:
             self.assertIn(band[0], ids)
 
 
 class Recipe(Shards):
-    def test_steps_have_the_documented_output_and_end_without_triggers(self):
-        self.follow(REHEARSE, GIVE_BANDS, CREATE)
-        self.assertEqual([self.generate(0), self.generate(1)], [band[0] for band in BANDS])
-        self.assertIn(self.lease(), range(5001, 1_000_000))
+    """Covers the steps, and the events that can happen between them."""
 
-        self.follow(REJECT)
+    def test_each_step_can_run_twice_and_the_last_leaves_no_trigger(self):
+        self.follow(PREVIEW)
+        self.assert_nothing_changed()
+        # The step prints the preview's lines and its result, and no note of the commands that it runs.
+        self.assertEqual(self.shell(PREVIEW[0]).splitlines()[1:], self.shell(BEGIN[0]).splitlines()[:-1])
+        self.follow(BEGIN, CHECK)
+        self.assertEqual([self.generate(0), self.generate(1)], [BANDS[0][0], BANDS[1][0]])
+        self.assertEqual(self.lease(), GAP[0])
+
+        self.follow(REJECT, REJECT, CHECK)
         self.assert_generates_nothing(0, "lease the id from Highwater")
-        self.follow(ADVANCE, RETIRE)
+        self.follow(FINISH)
+        self.assertEqual(self.lease(), BANDS[-1][-1] + 1)
+        self.shell(FINISH[0])
+        self.follow(RETIRE, RETIRE, CHECK)
+        self.shell(BEGIN[0])
 
         for number, shard in enumerate(self.shards):
             self.assertEqual(shard.run("SHOW TRIGGERS"), [])
             self.assert_generates_nothing(number, "doesn't have a default value")
 
+    def test_steps_refuse_to_run_early_or_without_a_shard(self):
+        self.assert_fails(REJECT[0], "run begin")
+        self.follow(BEGIN)
+        self.assert_fails(FINISH[0], "run reject")
+        self.follow(REJECT)
+        self.assert_fails(RETIRE[0], "run finish")
+
+        for step in (CHECK, REJECT, FINISH, RETIRE):
+            self.assert_fails(edit(step, BOTH, "shard1/blog"), "has 2 shards.*--removed")
+        self.shell(edit(FINISH, BOTH, "shard1/blog --removed 1"))
+
+    def test_dry_run_of_a_later_step_changes_nothing(self):
+        self.follow(BEGIN)
+        self.shell(f"{REJECT[0]} --dry-run")
+        self.assertIn(self.generate(0), BANDS[0])
+        self.follow(REJECT)
+        self.shell(f"{FINISH[0]} --dry-run")
+        self.assertIn(self.lease(), GAP)
+        self.follow(FINISH)
+        self.shell(f"{RETIRE[0]} --dry-run")
+        self.assert_generates_nothing(0, "lease the id from Highwater")
+
+    def test_allow_readmits_a_forgotten_writer_only_before_finish(self):
+        allow = edit(REJECT, "reject", "allow")
+        self.follow(BEGIN, REJECT)
+
+        self.shell(allow)
+
+        self.assertIn(self.generate(0), BANDS[0])
+        self.follow(REJECT, FINISH)
+        self.assert_fails(allow, "already above its bands")
+
+    def test_begin_continues_after_a_kill_before_each_change(self):
+        # This client sends the statements up to the one that matches, and then kills the script.
+        killer = """sql=$(cat)
+            case $2$sql in shard2*"AUTO_INCREMENT = "*) ;; *) printf '%s\\n' "$sql" | mysql "$@"; exit ;; esac
+            printf '%s\\n' "$sql" | sed "/$CUT/,\\$d" | mysql "$@"
+            kill -KILL $PPID"""
+        for cut in ("CREATE TRIGGER .comments_explicit", "ALTER TABLE", "CREATE TRIGGER .comments_generated"):
+            with self.subTest(cut):
+                self.setUp()
+                self.install("killer", killer)
+                self.shell(f"MYSQL=killer CUT='{cut}' {BEGIN[0]}", succeeds=False)
+                self.assertLess(self.generate(1), BANDS[2][0])
+
+                self.follow(BEGIN)
+
+                self.assertEqual([self.generate(0), self.generate(1)], [BANDS[0][0], BANDS[2][0]])
+
+    def test_counter_that_reaches_the_gap_just_before_the_lock_gets_no_band(self):
+        insert = f"mysql -h shard1 blog -e 'INSERT INTO comments (id) VALUES ({GAP[0]})' </dev/null"
+        self.install(
+            "racer",
+            f"""sql=$(cat)
+            case $sql in *"AUTO_INCREMENT = "*) {insert} ;; esac
+            printf '%s\\n' "$sql" | mysql "$@" """,
+        )
+
+        self.assert_fails(f"MYSQL=racer {BEGIN[0]}", "the counter has reached the gap")
+
+        self.assert_fails(BEGIN[0], "--accept-repeats")
+        self.shell(f"{BEGIN[0]} --accept-repeats")
+        self.assertIn(self.lease(), GAP[1:])
+
+    def test_concurrent_runs_give_no_band_twice(self):
+        self.shell(f"{BEGIN[0]} & {edit(BEGIN, BOTH, 'shard2/blog shard1/blog')}; wait", succeeds=None)
+
+        self.follow(BEGIN)
+
+        self.assertNotEqual(self.generate(0) // len(BANDS[0]), self.generate(1) // len(BANDS[0]))
+
+    def test_shard_that_was_not_counted_gets_a_band_later(self):
+        self.shell(edit(BEGIN, f"2 comments {BOTH}", "1 comments shard1/blog"))
+        early = self.generate(1)
+
+        self.assert_fails(CHECK[0], "shard2/blog has no band.*run begin")
+        self.follow(BEGIN)
+
+        self.assertLess(early, self.lease())
+        self.assertLess(self.generate(0), self.generate(1))
+        self.assert_fails(edit(CHECK, BOTH, "shard1/blog"), "has 2 shards")
+
+    def test_shard_that_was_rewound_and_has_generated_ids_in_the_gap_needs_consent(self):
+        self.follow(BEGIN)
+        self.create_database(self.shards[1], "blog")
+        self.shards[1].run(f"INSERT INTO comments (id) VALUES ({self.lease()})")
+        generated = self.generate(1)
+
+        self.assert_fails(CHECK[0], "shard2/blog has no band.*run begin")
+        self.assert_fails(BEGIN[0], "may have repeated.*--accept-repeats")
+        self.shell(f"{BEGIN[0]} --accept-repeats")
+
+        self.assertGreater(self.lease(), generated)
+        self.assertIn(self.generate(1), BANDS[2])
+
+    def test_shard_that_was_rewound_after_finish_is_stopped_again(self):
+        self.follow(BEGIN, REJECT, FINISH)
+        self.create_database(self.shards[1], "blog")
+
+        self.assert_fails(CHECK[0], "shard2/blog still accepts.*run reject")
+
+        self.follow(REJECT, CHECK)
+
+    def test_clone_gets_its_own_band(self):
+        self.follow(BEGIN)
+        self.generate(0)
+        self.create_database(self.shards[0], "clone", schema=[])
+        server = self.shards[0]
+        dump = '"${CLIENT}dump"' if MYSQL else "mariadb-dump"
+        self.shell(f"{dump} --no-defaults -uroot -S {server.socket} blog > dump.sql && mysql -h shard1 clone < dump.sql")
+
+        self.assert_fails(f"{CHECK[0]} shard1/clone", "shard1/clone has a band that overlaps.*run begin")
+        self.shell(f"{edit(BEGIN, '--shards 2', '--shards 3')} shard1/clone")
+
+        self.assertIn(self.generate(0), BANDS[0])
+        self.assertEqual(server.run(*GENERATE, database="clone"), [BANDS[2][0]])
+
+    def test_rehearsal_on_copies_against_the_same_cluster_repeats_no_id(self):
+        for shard in self.shards:
+            self.create_database(shard, "copy")
+        self.shell(edit(BEGIN, "/blog", "/copy"))
+        later = self.generate(0)
+
+        self.follow(BEGIN)
+
+        self.assertGreater(self.lease(), later)
+        self.assertEqual([self.generate(0), self.generate(1)], [BANDS[2][0], BANDS[3][0]])
+
+    def test_finished_rehearsal_needs_another_sequence(self):
+        for shard in self.shards:
+            self.create_database(shard, "copy")
+        for step in (BEGIN, REJECT, FINISH):
+            self.shell(edit(step, "/blog", "/copy"))
+
+        self.assert_fails(BEGIN[0], "rehearsal.*--sequence")
+
+        self.shell(f"{BEGIN[0]} --sequence comments2")
+
     def test_band_survives_a_restart_before_its_first_row(self):
-        self.follow(GIVE_BANDS, CREATE)
+        self.follow(BEGIN)
         self.shards[1].run(f"INSERT INTO comments (id) VALUES ({self.lease()})")
 
         self.shards[1].kill()
@@ -191,8 +315,8 @@ class Recipe(Shards):
 
         self.assertEqual(self.generate(1), BANDS[1][0])
 
-    def test_explicit_ids_and_a_rebuild_do_not_set_off_the_triggers(self):
-        self.follow(GIVE_BANDS, CREATE)
+    def test_explicit_ids_and_a_rebuild_set_off_neither_the_triggers_nor_the_check(self):
+        self.follow(BEGIN)
         first = self.generate(0)
 
         self.shards[0].run(
@@ -202,6 +326,7 @@ class Recipe(Shards):
         )
         self.shards[1].run(f"INSERT INTO comments (id) VALUES ({self.lease()})", "ALTER TABLE comments FORCE")
 
+        self.follow(CHECK)
         self.assertIn(self.generate(0), BANDS[0])
         self.assertIn(self.generate(1), BANDS[1])
 
@@ -210,41 +335,55 @@ class Recipe(Shards):
             "full band": [f"ALTER TABLE comments AUTO_INCREMENT = {BANDS[0][-1]}", *GENERATE],
             "truncation": ["SET foreign_key_checks = 0", "TRUNCATE comments"],
             # This sets the counter to the highest id plus 1, as a restart of an old server does.
-            "reset": ["INSERT INTO comments (id) VALUES (6000)", "ALTER TABLE comments AUTO_INCREMENT = 1"],
+            "reset": ["ALTER TABLE comments AUTO_INCREMENT = 1"],
         }
         for cause, statements in causes.items():
             with self.subTest(cause):
                 self.setUp()
-                self.follow(GIVE_BANDS)
+                self.follow(BEGIN)
 
                 self.shards[0].run(*statements)
 
                 self.assert_generates_nothing(0, OUTSIDE_BAND)
-                self.follow(NEW_BAND)
-                self.assertEqual(self.generate(0), SPARE_BAND[0])
+                self.assert_fails(CHECK[0], "shard1/blog has .*run begin")
+                self.follow(BEGIN)
+                self.assertEqual(self.generate(0), BANDS[2][0])
 
-    def test_writer_that_outlasts_step_4_fails_instead_of_repeating_an_id(self):
-        self.follow(GIVE_BANDS, CREATE, ADVANCE)
+    def test_check_fails_once_a_band_or_the_gap_is_80_percent_full(self):
+        self.follow(BEGIN)
+        self.set_counter(0, BANDS[0][7_900_000])
+        self.node.cli("sequence", "advance", "comments", GAP[23_000_000])
+        self.follow(CHECK)
 
-        self.shards[1].run(f"INSERT INTO comments (id) VALUES ({self.lease()})")
+        self.set_counter(0, BANDS[0][8_100_000])
+        self.assert_fails(CHECK[0], "80% of its band: run begin")
+        self.follow(BEGIN)
+        self.node.cli("sequence", "advance", "comments", GAP[25_000_000])
+        self.assert_fails(CHECK[0], "the gap has only")
 
-        self.assertIn(self.generate(0), BANDS[0])
-        self.assert_generates_nothing(1, OUTSIDE_BAND)
+    def test_shard_without_a_spare_band_can_finish(self):
+        self.follow(BEGIN)
+        self.node.cli("lease", "comments.bands", len(BANDS) - 2)
+        self.set_counter(0, BANDS[0][-1])
+
+        self.assert_fails(BEGIN[0], "no spare band.*reject and finish")
+
+        self.follow(REJECT, FINISH)
 
     def test_full_gap_fails_leases_until_the_sequence_continues_above_the_bands(self):
-        self.follow(GIVE_BANDS, CREATE)
-        self.node.cli("sequence", "advance", "comments", 999_998)
+        self.follow(BEGIN)
+        self.node.cli("sequence", "advance", "comments", GAP[-2])
         comments = self.node.admin.sequence("comments")
-        self.assertEqual(comments.next_id(), 999_999)
+        self.assertEqual(comments.next_id(), GAP[-1])
         self.assertRaisesRegex(highwater.Refused, "exhausted", comments.next_id)
 
-        self.follow(REJECT, ADVANCE)
+        self.follow(REJECT, FINISH)
 
-        self.assertGreater(comments.next_id(), SPARE_BAND[-1])
+        self.assertGreater(comments.next_id(), BANDS[-1][-1])
 
     def test_raised_maximum_without_an_advance_fails_inserts_instead_of_repeating_an_id(self):
-        self.follow(GIVE_BANDS, CREATE)
-        self.node.cli("sequence", "advance", "comments", 999_999)
+        self.follow(BEGIN)
+        self.node.cli("sequence", "advance", "comments", GAP[-1])
         generated = self.generate(0)
 
         self.node.cli("sequence", "alter", "comments", "--column", "int")
@@ -252,75 +391,42 @@ class Recipe(Shards):
         self.assertEqual(self.lease(), generated)
         with self.assertRaisesRegex(pymysql.MySQLError, IN_A_BAND):
             self.shards[1].run(f"INSERT INTO comments (id) VALUES ({generated})")
-        self.follow(ADVANCE)
+        self.assert_fails(CHECK[0], "maximum of comments is above the gap")
+        self.follow(REJECT, FINISH)
         self.shards[1].run(f"INSERT INTO comments (id) VALUES ({self.lease()})")
 
-    def test_counter_above_the_gap_fails_the_rehearsal_and_the_script(self):
-        self.shards[0].run("INSERT INTO comments (id) VALUES (1500000)")
-
-        self.assertIn("max_value", self.shell(self.commands(REHEARSE)[0], succeeds=False))
-        self.assertIn("must begin above the counter", self.shell(self.commands(GIVE_BANDS)[0]))
-
-        self.assertEqual(self.generate(0), 1_500_001)
-
-    def test_script_rejects_a_band_that_step_4_would_not_skip(self):
-        command = self.commands(NEW_BAND)[0].replace("3999999", "4999999")
-
-        self.assertIn("must lie within", self.shell(command, succeeds=False))
-
-    def test_script_rejects_an_engine_that_keeps_rejected_rows(self):
-        self.shards[0].run("DROP TABLE likes", "ALTER TABLE comments ENGINE = MyISAM")
-
-        self.assertIn("must use InnoDB", self.shell(self.commands(GIVE_BANDS)[0]))
-
-    def test_blocked_script_is_repeated_without_the_loss_of_a_mark(self):
-        (loop,) = self.commands(GIVE_BANDS)
-        with closing(self.shards[1].connect()) as connection, connection.cursor() as cursor:
-            connection.begin()
-            cursor.execute("INSERT INTO comments (id) VALUES (7000)")
-            self.assertIn("Lock wait timeout", self.shell(loop))
-        self.shell(self.commands(CREATE)[0], succeeds=False)
-
-        (self.home / "shard2.tsv").unlink()
-        self.shell(loop)
-        self.follow(CREATE)
-
-        self.assertGreater(self.lease(), 7000)
-        self.assertEqual([self.generate(0), self.generate(1)], [band[0] for band in BANDS])
-
-    def test_account_that_cannot_create_triggers_keeps_those_of_the_earlier_band(self):
-        self.follow(GIVE_BANDS)
-        self.shards[0].run("CREATE USER owner@localhost", "GRANT ALL ON blog.* TO owner@localhost")
-        self.shards[0].run(f"ALTER TABLE comments AUTO_INCREMENT = {BANDS[1][0]}")
-
-        error = self.shell(self.commands(NEW_BAND)[0].replace("blog", "--user=owner blog"), succeeds=False)
-
-        self.assertIn("SUPER", error)
-        self.assert_generates_nothing(0, OUTSIDE_BAND)
-
     def test_last_insert_id_returns_an_earlier_row_after_an_explicit_id(self):
-        self.follow(GIVE_BANDS, CREATE)
+        self.follow(BEGIN)
 
         reported = self.shards[0].run(GENERATE[0], f"INSERT INTO comments (id) VALUES ({self.lease()})", GENERATE[1])
 
         self.assertEqual(reported, [BANDS[0][0]])
 
-    def test_promoted_replica_continues_in_the_band(self):
+    def test_replica_is_refused_as_a_shard_and_continues_in_the_band_once_promoted(self):
         primary, replica = self.shards[0], Server(self, 3)
         replica.follow(primary)
-        self.follow(GIVE_BANDS, CREATE)
+        replica.catch_up(primary)
+        self.shards[0] = replica
+        self.assert_fails(BEGIN[0], "shard1/blog is a replica")
+        replica.run("SET GLOBAL read_only = 1")
+        self.assert_fails(CHECK[0], "shard1/blog is read-only")
+        self.assert_nothing_changed()
+
+        self.shards[0] = primary
+        self.follow(BEGIN)
         primary.run(f"INSERT INTO comments (id) VALUES (NULL), ({self.lease()})")
         replica.catch_up(primary)
-
-        replica.run("STOP REPLICA")
+        replica.run("STOP REPLICA", "SET GLOBAL read_only = 0")
         self.shards[0] = replica
 
+        self.follow(CHECK)
         self.assertIn(self.generate(0), BANDS[0][1:])
-        replica.run(f"ALTER TABLE comments AUTO_INCREMENT = {BANDS[1][0]}")
+        self.set_counter(0, BANDS[1][0])
         self.assert_generates_nothing(0, OUTSIDE_BAND)
+        self.follow(BEGIN)
 
     def test_rollback_continues_above_all_ids(self):
-        self.follow(GIVE_BANDS, CREATE, REJECT, ADVANCE)
+        self.follow(BEGIN, REJECT, FINISH)
         granted = self.lease()
 
         statements = span(REFERENCE, "ALTER TABLE comments AUTO_INCREMENT").replace("NEXT", str(granted + 2)).split(";")
@@ -329,8 +435,278 @@ class Recipe(Shards):
 
         self.assertGreater(self.generate(0), granted)
 
-    def test_recipe_with_a_pause_accepts_a_table_that_never_had_a_row(self):
-        for command, _ in commands(block(REFERENCE, "AUTO_INCREMENT with a pause", "console")):
+    def test_recipe_with_a_pause_accepts_a_table_that_never_had_a_row_and_can_be_retired(self):
+        for command, _ in examples("AUTO_INCREMENT with a pause", REFERENCE):
             self.shell(command.replace("mysql ", "mysql -h shard2 "))
-
         self.assert_generates_nothing(1, "lease the id from Highwater")
+
+        self.shell(edit(RETIRE, BOTH, "shard2/blog"))
+
+        self.assert_generates_nothing(1, "doesn't have a default value")
+
+
+class Setups(Shards):
+    """Covers other columns, names, accounts and applications than those of the guide."""
+
+    def create_tables(self, statement):
+        for shard in self.shards:
+            self.create_database(shard, "blog", [statement])
+
+    def test_plan_fits_the_type_of_the_column(self):
+        cases = [
+            ("mediumint", 5000, 2**23 - 1),
+            ("int", 2_000_000_000, 2**31 - 1),
+            ("int unsigned", 3_000_000_000, 2**32 - 1),
+            ("bigint", 5000, 2**53 - 1),
+            ("bigint", 2**53 - 1000, 2**63 - 1),
+            ("bigint unsigned", 2**62, 2**63 - 1),
+        ]
+        for column, used, limit in cases:
+            with self.subTest(column=column, used=used):
+                self.setUp()
+                self.create_tables(f"CREATE TABLE comments (id {column} AUTO_INCREMENT PRIMARY KEY)")
+                self.shards[1].run(f"INSERT INTO comments VALUES (-1 * {'unsigned' not in column}), ({used})")
+
+                self.follow(BEGIN)
+                ids = [used, self.lease(), self.generate(0), self.generate(1)]
+                self.follow(REJECT)
+                self.shell(FINISH[0])
+                ids.append(self.lease())
+
+                self.assertEqual(ids, sorted(set(ids)))
+                self.assertLessEqual(ids[-1], used + (limit - used) // 4 + 1)
+                self.assertEqual(
+                    int(json.loads(self.node.cli("sequence", "show", "comments", "--json"))["max_value"]), limit
+                )
+
+    def test_table_that_cannot_use_bands_is_refused(self):
+        for table, message in [
+            ("(id int AUTO_INCREMENT PRIMARY KEY) ENGINE = MyISAM", "must use InnoDB"),
+            ("(id int AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT = 2147480000", "too few unused ids"),
+            (f"(id bigint unsigned AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT = {2**63 + 5}", "too few unused ids"),
+            (f"(id bigint unsigned AUTO_INCREMENT PRIMARY KEY) AUTO_INCREMENT = {2**64 - 9}", "too few unused ids"),
+            ("(id int PRIMARY KEY)", "no AUTO_INCREMENT column"),
+        ]:
+            with self.subTest(table):
+                self.create_tables(f"CREATE TABLE comments {table}")
+
+                self.assert_fails(BEGIN[0], message)
+
+                self.assert_nothing_changed()
+
+    def test_wrong_arguments_are_refused(self):
+        self.assert_fails(edit(BEGIN, "--shards 2 ", ""), "pass --shards")
+        self.assert_fails(edit(BEGIN, "comments", "comment"), "has no table")
+        self.assert_fails(edit(BEGIN, "shard2", "shard3"), "shard3/blog: a statement failed")
+        self.assert_fails(f"{BEGIN[0]} --band-size 1000000000", "lower --band-size")
+        self.shards[1] = self.shards[0]
+        self.assert_fails(BEGIN[0], "are the same database")
+        self.assert_nothing_changed()
+
+    def test_sequence_that_begin_did_not_create_is_refused(self):
+        self.node.cli("sequence", "create", "comments")
+
+        self.assert_fails(BEGIN[0], "already exists.*--sequence")
+
+        self.shell(f"{BEGIN[0]} --sequence blog.comments --band-size 1000")
+        self.assertEqual(self.generate(0), 10_000)
+
+    def test_shards_with_an_increment_keep_their_offsets(self):
+        for offset, shard in enumerate(self.shards, 1):
+            shard.run(f"SET GLOBAL auto_increment_increment = 7, GLOBAL auto_increment_offset = {offset}")
+            self.addCleanup(shard.run, "SET GLOBAL auto_increment_increment = 1, GLOBAL auto_increment_offset = 1")
+
+        self.follow(BEGIN)
+
+        ids = [self.generate(0), self.generate(1)]
+        self.assertEqual([key % 7 for key in ids], [1, 2])
+        self.assertEqual([key // 70_000_000 for key in ids], [5, 6])
+        self.follow(CHECK)
+
+    def test_odd_names_work_and_retire_keeps_the_rest_of_the_definition(self):
+        for table in ("café`s '$x' \\ // order", "t" * 64):
+            with self.subTest(table):
+                self.setUp()
+                quoted = "`" + table.replace("`", "``") + "`"
+                key = (
+                    "`my AUTO_INCREMENT key` int(9) unsigned zerofill AUTO_INCREMENT COMMENT 'it''s AUTO_INCREMENT \\\\ //,'"
+                )
+                self.create_tables(f"CREATE TABLE {quoted} ({key}, PRIMARY KEY (`my AUTO_INCREMENT key`))")
+                describe = (
+                    "SELECT CONCAT_WS('|', column_type, is_nullable, column_comment) FROM information_schema.columns"
+                    " WHERE table_schema = 'blog'"
+                )
+                before = self.shards[0].run(describe)
+                insert = f"INSERT INTO {quoted} VALUES ()"
+
+                def step(step, table=table):
+                    self.shell(edit(step, "comments", f"--sequence odd {shlex.quote(table)}"))
+
+                step(BEGIN)
+                self.assertEqual(self.shards[1].run(insert, GENERATE[1]), [BANDS[1][0]])
+                for later in (REJECT, FINISH, RETIRE):
+                    step(later)
+
+                self.assertEqual(self.shards[0].run(describe), before)
+                self.assertEqual(self.shards[0].run("SHOW TRIGGERS"), [])
+                self.assertRaisesRegex(pymysql.MySQLError, "default value", self.shards[0].run, insert)
+
+    def test_triggers_only_prints_the_statement_that_completes_the_retirement(self):
+        self.follow(BEGIN, REJECT, FINISH)
+        self.shell(f"{RETIRE[0]} --triggers-only")
+
+        printed = self.shell(f"{RETIRE[0]} --triggers-only")
+
+        self.assertEqual(self.shards[0].run("SHOW TRIGGERS"), [])
+        self.shards[0].run("SET foreign_key_checks = 0", printed.splitlines()[0].split("still needs ")[1])
+        self.assert_generates_nothing(0, "doesn't have a default value")
+
+    def test_option_file_supplies_a_password_and_cannot_hide_an_error(self):
+        server = self.shards[0]
+        server.run("CREATE USER owner@localhost IDENTIFIED BY 'secret'", "GRANT ALL ON blog.* TO owner@localhost")
+        self.addCleanup(server.run, "DROP USER owner@localhost")
+        options = f"[mysql]\nuser=owner\npassword=secret\nsocket={server.socket}\nforce\ntable\n"
+        (self.home / "one.cnf").write_text(options)
+        begin = f'MYSQL="$CLIENT" {edit(BEGIN, f"2 comments {BOTH}", "1 comments ./one.cnf/blog")}'
+
+        self.assert_fails(begin, "REPLICATION CLIENT")
+        server.run(f"GRANT {'REPLICATION CLIENT' if MYSQL else 'SLAVE MONITOR'} ON *.* TO owner@localhost")
+        self.assert_fails(begin, "SUPER")
+        server.run("GRANT SUPER ON *.* TO owner@localhost")
+        self.shell(begin)
+
+        self.assertEqual(self.generate(0), 40_000_000)
+
+    def test_shard_can_have_a_port(self):
+        self.install("client", 'exec "$CLIENT" --no-defaults --user=root "$@"')
+
+        self.shell(f"MYSQL=client {edit(BEGIN, f'2 comments {BOTH}', f'1 comments 127.0.0.1:{self.shards[0].port}/blog')}")
+
+        self.assertEqual(self.generate(0), 40_000_000)
+
+    def test_django_writers_move_if_the_migration_comes_last(self):
+        for shard in self.shards:
+            self.create_database(shard, "blog", schema=[])
+        (self.home / "blog").mkdir()
+        databases = {
+            name: {"ENGINE": "django.db.backends.mysql", "NAME": "blog", "USER": "root", "HOST": shard.socket}
+            for name, shard in zip(("default", "second"), self.shards)
+        }
+        cluster = {"NODES": [self.node.url], "TOKEN_FILE": str(self.node.admin_token)}
+        (self.home / "settings.py").write_text(DJANGO_SETTINGS.format(databases=databases, cluster=cluster))
+
+        def manage(*arguments):
+            return run(sys.executable, "-B", "-m", "django", *arguments, "--settings", "settings", cwd=self.home)
+
+        def deploy(key):
+            (self.home / "blog/models.py").write_text(DJANGO_MODEL.format(key=key))
+
+        def migrate():
+            manage("makemigrations", "blog")
+            for name in databases:
+                manage("migrate", "--database", name)
+
+        def insert():
+            code = "from blog.models import Comment; print(Comment.objects.create().id)"
+            return int(manage("shell", "--command", code).split()[-1])
+
+        deploy("models.AutoField(primary_key=True)")
+        migrate()
+        self.follow(BEGIN)
+        self.assertIn(insert(), BANDS[0])
+        deploy('IdField("comments", primary_key=True)')
+        self.assertIn(insert(), GAP)
+        self.assertIn(self.generate(0), BANDS[0])
+        self.follow(REJECT)
+        self.shell(FINISH[0])
+
+        migrate()
+
+        self.assertGreater(insert(), BANDS[-1][-1])
+        self.follow(RETIRE)
+        self.assertGreater(insert(), BANDS[-1][-1])
+
+
+class ReleasedBands(Shards):
+    """Covers shards that got their bands from band.sql, with the commands of release 0.8.0."""
+
+    def give_band(self, shard, first, change="", succeeds=True):
+        script = f"{change}s/BAND_FIRST/{first}/; s/BAND_LAST/{first + 999_999}/"
+        return self.shell(f"sed '{script}' band.sql | mysql -h shard{shard} --batch blog > shard{shard}.tsv", succeeds)
+
+    def give_bands(self, second=2_000_000, change=""):
+        self.give_band(1, 1_000_000)
+        self.give_band(2, second, change)
+
+    def import_marks(self, files="shard1.tsv shard2.tsv"):
+        self.shell(f"highwater sequence import {files}")
+
+    def test_script_keeps_the_bands_and_finishes_above_them(self):
+        self.give_bands()
+        self.assert_fails(BEGIN[0], "highwater sequence import")
+        self.import_marks()
+
+        self.assertIn("cannot tell whether every shard is listed", self.shell(BEGIN[0]))
+
+        self.assertEqual([self.generate(0), self.generate(1)], [1_000_000, 2_000_000])
+        self.assertIn(self.lease(), range(5001, 1_000_000))
+        self.follow(REJECT)
+        self.shell(FINISH[0])
+        self.follow(RETIRE)
+        self.assertEqual(self.lease(), 4_000_000)
+        self.assertEqual(self.shards[0].run("SHOW TRIGGERS"), [])
+
+    def test_full_band_gets_its_spare_from_band_sql(self):
+        self.give_bands()
+        self.import_marks()
+        self.set_counter(0, 2_000_000)
+        self.assert_generates_nothing(0, OUTSIDE_BAND)
+
+        self.assert_fails(BEGIN[0], "an unused band with band.sql")
+        self.follow(SPARE_BAND)
+
+        self.shell(CHECK[0])
+        self.assertEqual(self.generate(0), 3_000_000)
+
+    def test_check_finds_a_band_that_was_given_twice(self):
+        self.give_bands(second=1_000_000)
+        self.import_marks()
+
+        self.assert_fails(CHECK[0], "overlaps")
+
+    def test_check_finds_a_mark_that_was_not_imported(self):
+        self.give_bands()
+        self.shards[0].run("INSERT INTO comments (id) VALUES (4000)")
+        self.import_marks("shard2.tsv")
+
+        self.assert_fails(CHECK[0], "`highwater sequence advance comments 4000`")
+
+        self.shell("highwater sequence advance comments 4000")
+        self.shell(CHECK[0])
+
+    def test_finish_skips_the_widest_bands_if_the_shards_disagree(self):
+        self.give_bands(second=4_000_000, change="s/3999999/4999999/g; ")
+        self.import_marks()
+        self.assert_fails(CHECK[0], "expects the bands")
+        self.follow(REJECT)
+
+        self.assert_fails(FINISH[0], "--accept-repeats")
+        self.shell(f"{FINISH[0]} --accept-repeats")
+
+        self.assertEqual(self.lease(), 5_000_000)
+
+    def test_band_sql_rejects_a_wrong_band_or_engine(self):
+        self.assertIn("must lie within", self.give_band(1, 4_000_000, succeeds=False))
+        self.set_counter(0, 1_500_000)
+        self.assertIn("must begin above the counter", self.give_band(1, 1_000_000, succeeds=False))
+        self.shards[1].run("DROP TABLE likes", "ALTER TABLE comments ENGINE = MyISAM")
+        self.assertIn("must use InnoDB", self.give_band(2, 2_000_000, succeeds=False))
+
+    def test_account_that_cannot_create_triggers_keeps_those_of_the_earlier_band(self):
+        self.give_bands()
+        self.shards[0].run("CREATE USER owner@localhost", "GRANT ALL ON blog.* TO owner@localhost")
+        self.set_counter(0, 2_000_000)
+
+        self.assert_fails(edit(SPARE_BAND, "blog", "--user=owner blog"), "SUPER")
+
+        self.assert_generates_nothing(0, OUTSIDE_BAND)
