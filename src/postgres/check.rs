@@ -21,8 +21,8 @@ use crate::postgres::shard::link::Probe;
 use crate::postgres::shard::roles::Tables;
 use crate::postgres::shard::{End, Shard, Transaction, each};
 use crate::postgres::sql;
+use crate::postgres::sql::RELEASE;
 use crate::postgres::state::buffer::{Buffer, Mode};
-use crate::postgres::state::installation::RELEASE;
 use crate::postgres::state::keys::{Key, Source};
 use crate::postgres::state::survey::Survey;
 

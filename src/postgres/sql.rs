@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
-use crate::postgres::state::installation::RELEASE;
+/// The release of this command and of its scripts.
+pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequence_uses.sql");
 pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");

@@ -11,8 +11,7 @@ use crate::postgres::shard::link::Linker;
 use crate::postgres::shard::locks::Ddl;
 use crate::postgres::shard::roles::Tables;
 use crate::postgres::shard::{End, Shard, Transaction, each};
-use crate::postgres::sql;
-use crate::postgres::state::installation::RELEASE;
+use crate::postgres::sql::{self, RELEASE};
 use crate::postgres::state::record::ShardRecord;
 use crate::postgres::state::survey::Survey;
 

@@ -2,9 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The release of this command.
-pub(crate) const RELEASE: &str = env!("CARGO_PKG_VERSION");
-
 /// The differences between a shard's schema `highwater` and its record.
 #[derive(Debug, Default)]
 pub(crate) struct Installation {
