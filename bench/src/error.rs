@@ -71,7 +71,7 @@ pub(crate) enum BenchError {
         caller: Caller,
         source: serde_json::Error,
     },
-    #[error("pgbench wrote no valid log of its transactions")]
+    #[error("pgbench or psql reported no valid times of its transactions")]
     NoTransactions,
     #[error("{path} lacks the `generated from benchmarks.json` begin and end markers")]
     MissingMarkers { path: PathBuf },

@@ -1,7 +1,8 @@
-//! Measures inserts into a table that `highwater postgres convert` has converted, and into one with
-//! a local sequence. A primary key rejects any repeated id.
+//! Measures inserts into a table with a local sequence, and into the tables that `highwater postgres
+//! convert` has given a native range and a buffer. A primary key rejects any repeated id.
 //!
-//! pgbench runs and times the statements, so the build of this program does not affect the results.
+//! pgbench and psql run and time the statements, so the build of this program does not affect the
+//! results.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,7 +18,9 @@ use crate::peers::{self, Setup};
 use crate::process;
 use crate::report::data::Sample;
 use crate::report::figures::Spread;
-use crate::report::shards::{BULK_ROWS, CONNECTIONS, Inserts, LOAD_FACTOR, QUIET_RATE, Workload};
+use crate::report::shards::{
+    BULK_ROWS, CONNECTIONS, Inserts, LOAD_FACTOR, PAUSES, QUIET_RATE, Workload,
+};
 
 const SUPERUSER: &str = "bench";
 /// The role that inserts. A superuser would skip the privilege checks.
@@ -29,21 +32,30 @@ const WARM_UP: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Table {
     Local,
-    Highwater,
+    Native,
+    Buffered,
 }
 
 impl Table {
-    const ALL: [Self; 2] = [Self::Local, Self::Highwater];
+    const ALL: [Self; 3] = [Self::Local, Self::Native, Self::Buffered];
 
     const fn name(self) -> &'static str {
         match self {
             Self::Local => "local_photos",
-            Self::Highwater => "shared_photos",
+            Self::Native => "native_photos",
+            Self::Buffered => "buffered_photos",
         }
     }
 }
 
-/// Runs all workloads on both tables in each round.
+/// The connection of an insert after a pause.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Connection {
+    Kept,
+    New,
+}
+
+/// Runs all workloads on all tables in each round.
 pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
     let mut cluster = peers::highwater(bench, Setup::Shards)?;
     let nodes = peers::start(&mut cluster).await?;
@@ -55,7 +67,9 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
         headline_seconds: bench.plan.headline().as_secs().max(1),
     };
     shard.create_tables()?;
-    cluster.convert(&shard.url(SUPERUSER), Table::Highwater.name())?;
+    let url = shard.url(SUPERUSER);
+    cluster.convert(&url, &["--table", Table::Buffered.name()])?;
+    cluster.convert(&url, &["--table", Table::Native.name(), "--native"])?;
 
     for round in 1..=bench.plan.rounds {
         for workload in Workload::ALL {
@@ -98,7 +112,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Empties both tables, and runs the workload on them.
+    /// Empties the tables, and runs the workload on them.
     fn measure(&self, workload: Workload, round: u32) -> Result<Inserts, BenchError> {
         let tables = Table::ALL.map(Table::name).join(", ");
         self.execute(&format!("TRUNCATE {tables}"))?;
@@ -115,7 +129,8 @@ impl Shard {
             round,
             workload,
             local: rate(Table::Local)?,
-            highwater: rate(Table::Highwater)?,
+            native: rate(Table::Native)?,
+            buffered: rate(Table::Buffered)?,
         })
     }
 
@@ -129,6 +144,8 @@ impl Shard {
             Workload::ConnectionPerRequest => {
                 self.pgbench(&Table::ALL, single, &["--connect", &quiet, &headline])
             }
+            Workload::PoolAfterPause => self.insert_after_pauses(single, Connection::Kept),
+            Workload::ConnectionAfterPause => self.insert_after_pauses(single, Connection::New),
             Workload::Bulk => {
                 let rows = format!("SELECT 'sunset' FROM generate_series(1, {BULK_ROWS})");
                 self.pgbench(&Table::ALL, &rows, &[&headline])
@@ -138,9 +155,7 @@ impl Shard {
                 let options = ["--protocol=prepared", &pool, &time];
                 // Each table needs the whole server, so they take turns to go first.
                 let mut tables = Table::ALL;
-                if round.is_multiple_of(2) {
-                    tables.reverse();
-                }
+                tables.rotate_left(round as usize % Table::ALL.len());
                 let mut transactions = Vec::new();
                 for table in tables {
                     transactions.extend(self.pgbench(&[table], single, &options)?);
@@ -148,6 +163,48 @@ impl Shard {
                 Ok(transactions)
             }
         }
+    }
+
+    /// Inserts `rows` into each table in turn. Before each insert, another connection makes the
+    /// buffer's review due, as a pause would.
+    fn insert_after_pauses(
+        &self,
+        rows: &str,
+        connection: Connection,
+    ) -> Result<Vec<Transaction>, BenchError> {
+        let psql = programs().join("psql");
+        let pause = format!(
+            "{} -Xq -o /dev/null {} -c \"SELECT highwater.set_review('{}_id_seq', highwater.clock_ms() - 1)\"",
+            psql.display(),
+            self.url(SUPERUSER),
+            Table::Buffered.name()
+        );
+        // The first insert into each table is its warm-up.
+        let tables = Table::ALL.repeat(1 + PAUSES);
+        let mut command = Command::new(&psql);
+        command.args([
+            "-Xq",
+            "-v",
+            "ON_ERROR_STOP=1",
+            "-c",
+            "\\timing on",
+            &self.url(WRITER),
+        ]);
+        for table in &tables {
+            let insert = format!("INSERT INTO {} (title) {rows}", table.name());
+            command.args(["-c", &format!("\\! {pause}")]);
+            if connection == Connection::New {
+                command.args(["-c", "\\connect"]);
+            }
+            command.args(["-c", &insert]);
+        }
+        let output = process::run("psql", command.env("LC_ALL", "C"))?;
+        let timings = output.lines().zip(tables);
+        timings
+            .map(|(line, table)| {
+                Transaction::parse_timing(line, table).ok_or(BenchError::NoTransactions)
+            })
+            .collect()
     }
 
     /// Runs transactions that each insert `rows` into a random one of `tables`. Returns them in the
@@ -183,17 +240,33 @@ impl Shard {
     }
 }
 
-/// One line of pgbench's log.
+/// One line of pgbench's log or of psql's timings.
 struct Transaction {
     client: u64,
     table: Table,
     /// The time of the statement and its commit, without the time to connect.
     latency: Duration,
-    /// The Unix time.
+    /// The Unix time, or zero if psql ran it.
     ended: Duration,
 }
 
 impl Transaction {
+    /// Parses a line such as `Time: 1.250 ms`.
+    fn parse_timing(line: &str, table: Table) -> Option<Self> {
+        let milliseconds: f64 = line
+            .strip_prefix("Time: ")?
+            .split(' ')
+            .next()?
+            .parse()
+            .ok()?;
+        Some(Self {
+            client: 0,
+            table,
+            latency: Duration::try_from_secs_f64(milliseconds / 1000.0).ok()?,
+            ended: Duration::ZERO,
+        })
+    }
+
     fn parse(line: &str, tables: &[Table]) -> Option<Self> {
         let fields = line.split(' ').map(|field| field.parse().ok());
         let fields: Vec<u64> = fields.collect::<Option<_>>()?;

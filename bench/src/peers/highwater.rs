@@ -163,10 +163,12 @@ impl Highwater {
     }
 
     /// Makes a table of the database at the URL `shard` take its ids from this secured cluster.
-    pub(crate) fn convert(&self, shard: &str, table: &str) -> Result<(), BenchError> {
+    pub(crate) fn convert(&self, shard: &str, options: &[&str]) -> Result<(), BenchError> {
         let listeners = self.nodes.map(|node| node.postgres.to_string()).join(",");
         let mut convert = process::command(&self.program, User::Own);
-        convert.args(["postgres", "convert", shard, "--table", table, "--yes"]);
+        convert
+            .args(["postgres", "convert", shard, "--yes"])
+            .args(options);
         convert.args(["--listener", &listeners, "--listener-ca"]);
         convert.arg(production::publish_ca(&self.directory)?);
         production::connect_as_admin(&mut convert, &self.directory, self.api(0));

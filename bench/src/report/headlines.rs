@@ -15,7 +15,7 @@ pub(crate) fn headlines(run: &Run) -> String {
         ),
         ("Ids from a client's buffer, on 1 thread", buffer(run)),
         (
-            "PostgreSQL inserts with the column default",
+            "PostgreSQL inserts into a converted table",
             run.parts.get(&Part::Shards).and_then(shards::headline),
         ),
         (
