@@ -55,7 +55,7 @@ BEGIN
         THEN
             RAISE dependent_objects_still_exist USING
                 MESSAGE = 'cannot drop the schema highwater, because converted keys need it: exclude the schema highwater in your tool',
-                HINT = 'See docs/reference/shards.md#uninstall in Highwater''s manual. '
+                HINT = 'See docs/operate/shards.md#uninstall in Highwater''s manual. '
                     'If the change is intended, first run SET highwater.guard = off;';
         END IF;
     ELSIF highwater.is_guarded() THEN

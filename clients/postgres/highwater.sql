@@ -710,7 +710,7 @@ DECLARE
 BEGIN
     IF granted.first_id <= earlier.highest_id THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('the cluster granted %s after %s, so it has '
-            'lost grants or is another cluster; see docs/reference/shards.md#after-a-restore-of-the-cluster',
+            'lost grants or is another cluster; see docs/operate/shards.md#after-a-restore-of-the-cluster',
             granted.first_id, earlier.highest_id);
     END IF;
     IF granted.size > 1 AND earlier.increment % granted.increment <> 0 THEN
