@@ -487,7 +487,7 @@ step_check() {
 
     if [[ -z $plan ]]; then
         echo "warning: the bands are from band.sql, so this script cannot tell whether every shard is listed" >&2
-        fix="give it an unused band with band.sql, as in docs/guide/migrate.md, or move every writer and run reject and finish"
+        fix="give it an unused band with band.sql, as in docs/guide/migrate.md, and import the output if it had no band; or move every writer, and run reject and finish"
     fi
     for i in "${!shards[@]}"; do
         reason=$(need "$i")
