@@ -43,8 +43,9 @@ LANGUAGE plpgsql SECURITY DEFINER
 SET search_path FROM CURRENT SET standard_conforming_strings = on SET quote_all_identifiers = off SET jit = off AS $$
 BEGIN
     -- `convert` of release 0.7.0 starts with this statement and this setting, and would replace newer routines.
+    -- It turns the guard off, so this rule applies regardless.
     IF TG_TAG = 'CREATE SCHEMA' THEN
-        IF highwater.is_guarded() AND highwater.parameter('highwater.converting') = 'on' THEN
+        IF highwater.parameter('highwater.converting') = 'on' THEN
             RAISE object_not_in_prerequisite_state USING
                 MESSAGE = 'a later release has installed the routines in the schema highwater: upgrade this command';
         END IF;

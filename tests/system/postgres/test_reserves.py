@@ -169,7 +169,7 @@ class Reserves(Conversion):
         script = (ROOT / "tests/compat/0.7.0/sql/clients/postgres/highwater.sql").read_text()
 
         with self.assertRaisesRegex(errors.ObjectNotInPrerequisiteState, "upgrade this command"):
-            shard.run(f"SET LOCAL highwater.converting = on; {script}", "postgres")
+            shard.run(f"SET LOCAL highwater.guard = off; SET LOCAL highwater.converting = on; {script}", "postgres")
 
         shard.run(f"CREATE SCHEMA reports; {FILL}")
         self.assertNotIn("warning", self.check(shard))
