@@ -3,8 +3,9 @@
 #
 # Each run reads its state from the shards and the cluster:
 # - The sequence NAME.bands is the plan. Its values are the first ids of the bands, so no band is given twice.
-# - The mark of NAME.shards is the number of shards.
+# - The mark of NAME.shards is the highest number of shards that `begin` has listed.
 # - A shard's triggers state its band and the extent of all bands, in the same words as those of band.sql.
+#   They also name the sequence.
 #
 # The gap begins well above every counter, and a shard gets a band only if its locked counter is still below the gap.
 # So no mark has to travel from a shard to the cluster, and an interrupted run loses at most a spare band.
@@ -146,6 +147,7 @@ trigger() { identifier "${prefix}_$1"; }
 #   rejects                       Whether the shard has the trigger that rejects inserts without an id
 read_shard() {
     local i=$1 row writable next explicit generated type column range='BETWEEN ([0-9]+) AND ([0-9]+)'
+    local owner="DO 'sequence ([^']+)'"
     local this_table="table_schema = DATABASE() AND table_name = $table_text"
     local body="SELECT REPLACE(REPLACE(REPLACE(action_statement, '\n', ' '), '\r', ' '), '\t', ' ') FROM information_schema.triggers
       WHERE trigger_schema = DATABASE() AND event_object_table = $table_text AND trigger_name = $prefix_text"
@@ -160,6 +162,10 @@ read_shard() {
     [[ -n $row ]] || fail "${shards[i]} has no table $table, or the user has no privilege on it"
     IFS=$'\t' read -r "identity[i]" writable "stride[i]" "engine[i]" next explicit generated "rejects[i]" type column <<<"$row"
     ((writable)) || fail "${shards[i]} is read-only: list each shard's primary, and no replica"
+
+    if [[ $explicit =~ $owner && ${BASH_REMATCH[1]} != "$name" ]]; then
+        fail "${shards[i]} has a band of the sequence ${BASH_REMATCH[1]}, and not of $name: pass --sequence ${BASH_REMATCH[1]}"
+    fi
 
     extent_first[i]=0 extent_last[i]=0 band_first[i]=0 band_last[i]=0
     if [[ $explicit =~ $range ]]; then
@@ -197,6 +203,23 @@ type_limit() {
     echo $(((1 << bits) - 1))
 }
 
+# Sets intruder[SHARD] to another shard that stores an id which this shard would still generate. A shard that got
+# its band late may have had such ids all along.
+find_intruders() {
+    local i j queries invaded
+    intruder=()
+    for j in "${!shards[@]}"; do
+        queries=''
+        for i in "${!shards[@]}"; do
+            ((i != j && stored[j] >= counter[i] && band_last[i] >= counter[i] && counter[i] >= band_first[i])) || continue
+            queries+="SELECT $i FROM $table_name WHERE ${key[j]} BETWEEN ${counter[i]} AND ${band_last[i]} LIMIT 1 // "
+        done
+        [[ -n $queries ]] || continue
+        invaded=$(sql "$j" "$queries")
+        for i in $invaded; do intruder[i]=${shards[j]}; done
+    done
+}
+
 # Reads the shards, and then the cluster, so that the sequence's mark covers every id that was read.
 read_state() {
     local i j
@@ -210,6 +233,7 @@ read_state() {
         raise highest "${stored[i]}"
         raise highest $((counter[i] - 1))
     done
+    find_intruders
 
     census=$(show "$name.shards")
     plan=$(show "$name.bands")
@@ -266,6 +290,10 @@ hazard() {
             return
         fi
     done
+    if [[ -n ${intruder[i]:-} ]]; then
+        echo "has a band in which ${intruder[i]} stores ids, so ids may have repeated"
+        return
+    fi
     if [[ -n $plan ]] && ((band_first[i] > latest_band)); then
         echo "has a band that $name.bands has not granted"
     fi
@@ -398,6 +426,7 @@ give_band() {
     # REPLACE and ON DUPLICATE KEY UPDATE name the id of an existing row.
     ((extent_first[i] > 0)) || guard="CREATE TRIGGER $(trigger explicit_id) BEFORE INSERT ON $table_name FOR EACH ROW
       BEGIN
+        DO 'sequence $name';
         SET $is_generated = COALESCE(NEW.$id, 0) = 0;
         IF NEW.$id BETWEEN $bands_first AND $bands_last THEN
           IF NOT EXISTS (SELECT 1 FROM $table_name WHERE $id = NEW.$id) THEN
@@ -421,7 +450,7 @@ give_band() {
 }
 
 step_begin() {
-    local i reason needy='' count=0
+    local i reason fix needy='' count=0
     if ((bands_last > 0)) && is_finished; then
         for i in "${!shards[@]}"; do
             ! generates_ids "$i" ||
@@ -445,8 +474,12 @@ step_begin() {
         reason=$(need "$i")
         [[ -n $reason ]] || continue
         admit "$i"
-        ((next_band > 0 && next_band + count * band_size < bands_last && stored[i] < next_band)) ||
-            fail "${shards[i]} $reason, and no spare band is left above its ids: move every writer, and run reject and finish; if $name is from a rehearsal, choose another name with --sequence"
+        if ((next_band == 0 || next_band + count * band_size >= bands_last || stored[i] >= next_band)); then
+            fix='move every writer, and run reject and finish'
+            # A writer that moves before finish takes ids from the gap, which this shard may store or generate.
+            has_band "$i" || fix='stop every writer, run reject, run finish with --accept-repeats, and only then start the writers with a client'
+            fail "${shards[i]} $reason, and no spare band is left above its ids: $fix; if $name is from a rehearsal, choose another name with --sequence"
+        fi
         ! has_band "$i" || echo "${shards[i]} $reason"
         needy+=" $i"
         count=$((count + 1))
@@ -456,7 +489,7 @@ step_begin() {
     echo "gap: $gap_first to $((bands_first - 1))"
     echo "bands: $bands_first to $bands_last"
     [[ -n $census ]] || change_cluster sequence create "$name.shards"
-    change_cluster sequence advance "$name.shards" $((${#shards[@]} + removed)) --yes
+    change_cluster sequence advance "$name.shards" "${#shards[@]}" --yes
     [[ -n $plan ]] || change_cluster sequence create "$name.bands" --start "$bands_first" --increment "$band_size" --max-value "$bands_last"
     for i in $needy; do
         if ((ceiling[i] > gap_first && counter[i] < bands_first)) && ! has_band "$i"; then
@@ -494,6 +527,9 @@ step_check() {
         [[ -z $reason ]] || { echo "auto-increment.sh: ${shards[i]} $reason: $fix" >&2 && failed=yes; }
     done
     [[ -z $failed ]] || exit 1
+    for i in "${!shards[@]}"; do
+        [[ -n ${key[i]} ]] || fail "${shards[i]} has no AUTO_INCREMENT column, but $name is still in its gap: check HIGHWATER_URL, or run finish"
+    done
     for i in "${!shards[@]}"; do require_mark "$i" "${stored_below[i]}"; done
 
     ((sequence_max < bands_first)) ||
@@ -502,7 +538,7 @@ step_check() {
     # An imported sequence starts at 1, far below its gap.
     lower size "$(gap_size)"
     ((left >= size / 5)) || fail "the gap has only $left ids left: move every writer, and run reject and finish"
-    echo "ok: every shard has its own band, and the gap has $left ids left"
+    echo "ok: every listed shard has its own band, and the gap has $left ids left"
 }
 
 step_reject() {

@@ -250,6 +250,42 @@ class Recipe(Shards):
         self.assertLess(self.generate(0), self.generate(1))
         self.assert_fails(edit(CHECK, BOTH, "shard1/blog"), "has 2 shards")
 
+    def test_shard_gets_another_band_if_a_late_shard_stores_ids_in_its_first(self):
+        self.shell(edit(BEGIN, f"2 comments {BOTH}", "1 comments shard1/blog"))
+        next_id = self.generate(0) + 1
+        self.shards[1].run(f"INSERT INTO comments (id) VALUES ({next_id})")
+
+        self.assert_fails(CHECK[0], "shard1/blog has a band in which shard2/blog stores ids.*run begin")
+        self.shell(f"{BEGIN[0]} --accept-repeats")
+
+        self.assertGreater(min(self.generate(0), self.generate(1)), next_id)
+
+    def test_late_shard_with_ids_above_the_bands_needs_a_pause(self):
+        self.shell(edit(BEGIN, f"2 comments {BOTH}", "1 comments shard1/blog"))
+        self.shards[1].run(f"INSERT INTO comments (id) VALUES ({GAP[0]}), ({BANDS[-1][-1]})")
+
+        self.assert_fails(f"{BEGIN[0]} --accept-repeats", "stop every writer, run reject, run finish with --accept-repeats")
+        self.follow(REJECT)
+        self.shell(f"{FINISH[0]} --accept-repeats")
+
+        self.assertGreater(self.lease(), BANDS[-1][-1])
+
+    def test_needless_removal_does_not_raise_the_number_of_shards(self):
+        self.shell(f"{BEGIN[0]} --removed 1")
+
+        self.follow(CHECK)
+        self.shell(edit(BEGIN, f"2 comments {BOTH}", "1 comments shard1/blog --removed 1"))
+
+    def test_sequence_of_a_rehearsal_cannot_finish_the_real_shards(self):
+        for shard in self.shards:
+            self.create_database(shard, "copy")
+        self.shell(f"{edit(BEGIN, '/blog', '/copy')} --sequence rehearsal")
+        self.follow(BEGIN)
+
+        self.assert_fails(f"{REJECT[0]} --sequence rehearsal", "pass --sequence comments")
+
+        self.shell(f"{REJECT[0]} --sequence comments")
+
     def test_shard_that_was_rewound_and_has_generated_ids_in_the_gap_needs_consent(self):
         self.follow(BEGIN)
         self.create_database(self.shards[1], "blog")
