@@ -1272,8 +1272,10 @@ RETURN greatest((current_setting('max_locks_per_transaction')::integer - 22) / 7
 -- commit releases the lock on a register, and a SET clause would forbid that.
 CREATE OR REPLACE PROCEDURE highwater.fill_reserves() LANGUAGE plpgsql AS $$
 DECLARE
-    -- A caller's transaction may read fewer buffers than this. The COMMIT then fails.
+    -- In its caller's transaction, the procedure tries to commit only at this many buffers.
     callers_buffers_max CONSTANT integer := 200;
+    is_in_block boolean;
+    stack pg_catalog.text;
     batch_size integer;
     name pg_catalog.text;
     begins_transaction boolean;
@@ -1288,13 +1290,16 @@ BEGIN
             HINT = 'Run highwater postgres convert of the latest release.';
     END IF;
     -- A COMMIT in this block always fails with the same code. Only its message shows whether the
-    -- procedure runs in the caller's transaction.
+    -- procedure runs in a transaction block.
     BEGIN
         COMMIT;
     EXCEPTION WHEN invalid_transaction_termination THEN
-        batch_size := CASE WHEN SQLERRM OPERATOR(pg_catalog.=) highwater.rejection_of_commit()
-            THEN callers_buffers_max ELSE highwater.buffers_per_transaction() END;
+        is_in_block := SQLERRM OPERATOR(pg_catalog.=) highwater.rejection_of_commit();
     END;
+    -- A commit would also end the transaction of a calling routine, which adds a line to the stack.
+    GET DIAGNOSTICS stack = PG_CONTEXT;
+    batch_size := CASE WHEN is_in_block OR pg_catalog.strpos(stack, E'\n') OPERATOR(pg_catalog.>) 0
+        THEN callers_buffers_max ELSE highwater.buffers_per_transaction() END;
     FOR name, begins_transaction IN
         SELECT key, pg_catalog.mod(number, batch_size) OPERATOR(pg_catalog.=) 0
         FROM pg_catalog.jsonb_object_keys(highwater.settings()) WITH ORDINALITY AS buffers (key, number)

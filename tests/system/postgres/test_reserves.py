@@ -135,7 +135,10 @@ class Reserves(Conversion):
         shard = self.shard(";".join(f"CREATE TABLE photos_{number} (id serial)" for number in range(14)))
         self.convert(shard)
 
-        for call in [f"BEGIN; {FILL}; COMMIT", f"SELECT 1; {FILL}"]:
+        in_routine = f"""DO $$ DECLARE own CONSTANT xid8 := pg_current_xact_id();
+            BEGIN {FILL}; ASSERT pg_current_xact_id() = own; END $$"""
+
+        for call in [f"BEGIN; {FILL}; COMMIT", f"SELECT 1; {FILL}", in_routine]:
             shard.run("CALL highwater.discard()", "postgres")
             shard.run(call)
 
