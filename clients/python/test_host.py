@@ -313,7 +313,7 @@ class LastAddresses(NameCase):
             import asyncio, socket, threading, highwater.aio
             socket.getaddrinfo = lambda *_: threading.Event().wait()
             async def main():
-                highwater.aio.Client()._transport.look_up(["http://a.invalid"])
+                highwater.aio.Client("http://127.0.0.1:1")._transport.look_up(["http://a.invalid"])
             asyncio.run(main())
             assert threading.active_count() == 2
         """
