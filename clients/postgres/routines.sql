@@ -9,6 +9,7 @@ SELECT jsonb_build_object(
             prosecdef AND prorettype <> 'event_trigger'::regtype AND proowner <> installer) COLLATE "C", 0)),
         -- A restore can change the parentheses and the layout of a parsed body.
         to_hex(hashtextextended(translate(pg_get_function_sqlbody(p.oid), E'() \n', '') COLLATE "C", 0))),
+    'script_release', CASE WHEN proname = 'release' THEN substring(pg_get_function_sqlbody(p.oid) FROM '[0-9.]+') END,
     'is_accepted', proname IN ('floors', 'is_shard', 'settings')
         -- The owner may replace the function of release 0.6.0 with the inlined one.
         OR proname = 'next_id' AND pg_get_function_sqlbody(p.oid) ~ 'highwater\.planned_location\(' IS TRUE)

@@ -45,13 +45,21 @@ pub(super) fn keys<'a>(recorded: impl Iterator<Item = &'a [String; 3]>) -> Strin
 
 /// Returns the query for the routines that `install` defines. The schema may also have others.
 pub(super) fn routines() -> String {
-    let script = install();
+    let names = array(routine_names(&install()));
+    ROUTINES.replace("$1::", &format!("{names}::"))
+}
+
+/// Returns the names of the routines in `highwater.sql`, which users can also run on its own.
+pub(super) fn script_routines() -> BTreeSet<&'static str> {
+    routine_names(FUNCTION)
+}
+
+fn routine_names(script: &str) -> BTreeSet<&str> {
     let definitions = ["FUNCTION highwater.", "PROCEDURE highwater."].into_iter();
     let rests = definitions.flat_map(|start| script.split(start).skip(1));
-    let names: BTreeSet<_> = rests
+    rests
         .filter_map(|rest| rest.split(['(', ' ']).next())
-        .collect();
-    ROUTINES.replace("$1::", &format!("{}::", array(names)))
+        .collect()
 }
 
 /// Returns the statements that create or upgrade the routines for native sequences.

@@ -2,14 +2,14 @@
 //!
 //! It reads only the catalog, because the routines themselves may be missing or altered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
 use crate::postgres::error::Error;
 use crate::postgres::shard::{Shard, Transaction};
-use crate::postgres::sql;
-use crate::postgres::state::installation::Installation;
+use crate::postgres::sql::{self, RELEASE};
+use crate::postgres::state::installation::{Installation, release_numbers};
 use crate::postgres::state::record::ShardRecord;
 
 #[derive(Debug, Deserialize)]
@@ -20,6 +20,14 @@ struct Routine {
     digest: String,
     /// Whether the routine holds data or has several valid definitions, one of which it has.
     is_accepted: bool,
+    /// The release of `highwater.sql`, if this routine records it.
+    script_release: Option<String>,
+}
+
+impl Routine {
+    fn name(&self) -> &str {
+        self.signature.split('(').next().unwrap_or_default()
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -76,11 +84,32 @@ pub(crate) async fn digests(
     Ok((routines.into_iter().map(|it| (it.signature, it.digest))).collect())
 }
 
+/// Returns the routines that a later `highwater.sql` has replaced since the record was written.
+/// Their recorded digests are outdated, and `check` warns about a record of an earlier release.
+fn upgraded_routines(record: &ShardRecord, found: &[Routine]) -> BTreeSet<&'static str> {
+    let Some(release) = found
+        .iter()
+        .find_map(|routine| routine.script_release.as_ref())
+    else {
+        return BTreeSet::new();
+    };
+    let release = release_numbers(release);
+    if release <= release_numbers(&record.release) {
+        return BTreeSet::new();
+    }
+    // This command cannot vouch for the routines of a later release.
+    if release > release_numbers(RELEASE) {
+        return BTreeSet::new();
+    }
+    sql::script_routines()
+}
+
 fn differing_routines(
     record: &ShardRecord,
     found: &[Routine],
     postgres_release: u32,
 ) -> Vec<String> {
+    let upgraded = upgraded_routines(record, found);
     let found: BTreeMap<_, _> = found.iter().map(|it| (&it.signature, it)).collect();
     let is_same = |recorded: &str, digest: &str| {
         if record.postgres_release == postgres_release {
@@ -90,7 +119,11 @@ fn differing_routines(
     };
     let differing = record.routines.iter().filter(|(signature, recorded)| {
         let routine = found.get(signature);
-        !routine.is_some_and(|it| it.is_accepted || is_same(recorded, &it.digest))
+        !routine.is_some_and(|routine| {
+            routine.is_accepted
+                || upgraded.contains(routine.name())
+                || is_same(recorded, &routine.digest)
+        })
     });
     differing.map(|(signature, _)| signature.clone()).collect()
 }

@@ -456,6 +456,16 @@ class RecordedShards(ReleasedShards):
         self.call("postgres", "check", *shards)
         self.assertGreater(shards[0].insert("albums")[0], self.released_marks["shared:albums"])
 
+    def test_check_warns_after_the_current_script_and_compares_the_other_routines(self):
+        shard = self.clone_shard(self.originals[0])
+        self.run_script(shard)
+
+        warnings = self.call("postgres", "check", shard)["warnings"]
+
+        self.assertIn("the check cannot compare everything", str(warnings))
+        shard.run("ALTER FUNCTION highwater.set_floors STRICT", "postgres")
+        self.call("postgres", "check", shard, code=CHECK_FAILED)
+
     def test_records_give_buffered_keys_their_sequences_back(self):
         shards = self.clone_shards()
         kind = "SELECT attidentity FROM pg_attribute WHERE attrelid = 'events'::regclass AND attname = 'id'"
