@@ -213,6 +213,30 @@ async fn idle_connections_are_evicted_only_near_the_hard_limit_on_open_files() {
 }
 
 #[tokio::test]
+async fn new_connections_evict_idle_ones_and_not_each_other() {
+    let directory = tempdir().unwrap();
+    let cluster = one_node(directory.path()).await;
+    let wrapper = ["sh", "-c", "ulimit -n 64; exec \"$@\"", "sh"].map(str::to_owned);
+    let url = &cluster.urls()[0];
+    let arguments = ["agent", "--listen", "127.0.0.1:0", "--url", url];
+    let agent = Agent::run(wrapped_command(&wrapper, arguments)).await;
+    let address = agent.address.trim_start_matches("http://");
+    let mut idle = Vec::new();
+    for _ in 0..40 {
+        let mut connection = TcpStream::connect(address).await.unwrap();
+        assert!(responds(&mut connection).await);
+        idle.push(connection);
+    }
+
+    let mut first = TcpStream::connect(address).await.unwrap();
+    let mut second = TcpStream::connect(address).await.unwrap();
+
+    assert!(responds(&mut second).await);
+    assert!(responds(&mut first).await);
+    assert!(!responds(&mut idle[0]).await);
+}
+
+#[tokio::test]
 async fn slow_reader_of_a_long_response_is_not_evicted() {
     let directory = tempdir().unwrap();
     let cluster = one_node(directory.path()).await;

@@ -69,6 +69,9 @@ pub async fn serve(mut listener: impl Listener, router: Router, closing: Cancell
         let Ok(stream) = TrackedStream::admit(stream, &connections, SlowReader::Wait) else {
             continue;
         };
+        // Connections without a request are evicted first, so the callers of one burst would evict
+        // each other before this thread has read their requests.
+        drop(Arc::clone(stream.permit()).mark_busy());
         let router = router.clone();
         let closing = closing.clone();
         tasks.spawn(async move {
