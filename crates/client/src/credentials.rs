@@ -76,12 +76,19 @@ impl Credentials {
     /// Reloads the token file after a node rejected a token. Returns whether the client has a
     /// different token by the deadline.
     pub(crate) async fn reload(&self, rejected: Option<&HeaderValue>, deadline: Instant) -> bool {
-        let Some(mut read) = self.start_read() else {
-            return false;
-        };
-        if timeout_at(deadline, read.changed()).await.is_err() {
-            let file = self.file.as_deref();
-            tracing::warn!(target: crate::LOG_TARGET, ?file, "the token file cannot be read in time");
+        // The first read may be one that began before the token was rotated.
+        for _ in 0..2 {
+            let Some(mut read) = self.start_read() else {
+                return false;
+            };
+            if timeout_at(deadline, read.changed()).await.is_err() {
+                let file = self.file.as_deref();
+                tracing::warn!(target: crate::LOG_TARGET, ?file, "the token file cannot be read in time");
+                break;
+            }
+            if self.authorization().as_ref() != rejected {
+                break;
+            }
         }
         self.authorization().as_ref() != rejected
     }
@@ -114,4 +121,27 @@ fn header(token: &TokenSecret) -> Option<HeaderValue> {
         value.set_sensitive(true);
         value
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn token_that_is_rotated_during_a_read_is_found() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("token");
+        secrets::read_or_create_token(&file).unwrap();
+        let credentials = Credentials::from_file(&file).unwrap();
+        let rejected = credentials.authorization();
+        let (earlier_read, read) = watch::channel(());
+        *credentials.read.lock().unwrap() = Some(read);
+        std::fs::remove_file(&file).unwrap();
+        secrets::read_or_create_token(&file).unwrap();
+
+        let reload = credentials.reload(rejected.as_ref(), Instant::now() + crate::DEADLINE_MAX);
+        let (has_new_token, ()) = tokio::join!(biased; reload, async { drop(earlier_read) });
+
+        assert!(has_new_token);
+    }
 }
