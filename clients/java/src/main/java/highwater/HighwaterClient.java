@@ -173,6 +173,7 @@ public final class HighwaterClient implements AutoCloseable {
         handles.values().forEach(Sequence::close);
         slots.close();
         sender.close();
+        log.flush(Log.FLUSH_TIMEOUT);
     }
 
     @Override

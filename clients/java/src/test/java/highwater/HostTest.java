@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static java.nio.file.StandardCopyOption.ATOMIC_MOVE;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertTimeoutPreemptively;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.io.OutputStream;
@@ -123,6 +124,31 @@ class HostTest extends Support {
         });
 
         assertEquals(10_000, caller.result().get().length);
+    }
+
+    @Test
+    void flushWaitsForTheLastWarning() {
+        var logged = new CopyOnWriteArrayList<String>();
+        filterLog(entry -> !logged.add(entry.getMessage()));
+        Thread own = Thread.currentThread();
+        var log = new Log(drain -> Task.start(() -> {
+            waitUntil(() -> own.getState() == Thread.State.TIMED_WAITING);
+            drain.run();
+            return null;
+        }));
+        log.warn("last");
+
+        log.flush(PATIENCE);
+
+        assertTrue(logged.contains("last"));
+    }
+
+    @Test
+    void flushGivesUpOnABlockedLogger() {
+        var log = new Log(drain -> {});
+        log.warn("last");
+
+        assertTimeoutPreemptively(PATIENCE, () -> log.flush(Log.FLUSH_TIMEOUT));
     }
 
     @Test
