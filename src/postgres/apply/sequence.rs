@@ -208,12 +208,7 @@ impl<'a> Conversion<'a> {
             } else {
                 decision.mode_of(part)
             },
-            range_size: self
-                .options
-                .wanted
-                .range_size
-                .map(NonZeroU64::get)
-                .or(part.record.and_then(|it| it.range_size)),
+            range_size: part.remembered_size(self.options.wanted.range_size.map(NonZeroU64::get)),
             keys: part.converted.iter().map(|key| key.owned_path()).collect(),
             locals: part.record.map(|it| it.locals.clone()).unwrap_or_default(),
             former_ranges: part.former_ranges().collect(),

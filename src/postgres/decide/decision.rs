@@ -13,6 +13,7 @@ use crate::import::existing::value;
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::group::{Group, Part, Scope};
 use crate::postgres::decide::margin::{Conflict, Limits, Series, Usage};
+use crate::postgres::decide::range_size::BUDGET_DIVISOR;
 use crate::postgres::decide::ranges::Ranges;
 use crate::postgres::decide::reading::Reading;
 use crate::postgres::decide::rules;
@@ -265,10 +266,7 @@ impl Group<'_> {
         if self.parts.iter().any(Part::knows_sequence) {
             return Ok(None);
         }
-        // A native range is no lease, and shows only in the mark. An import from these shards does not
-        // raise the mark above their ids.
-        let is_used = found.index.is_some() || granted_id(found) > Some(usage.highest_id());
-        if !is_used {
+        if !may_be_in_use(found, usage) {
             return Ok(None);
         }
         // Those shards can neither record the listed ones, nor give up the ids that these have stored.
@@ -356,6 +354,28 @@ impl Group<'_> {
             ),
         }
     }
+}
+
+/// Returns whether a sequence may have granted ids. A native range is no lease and shows only in the
+/// mark, so a mark counts unless an import from these keys explains it.
+fn may_be_in_use(found: &SequenceStatusBody, usage: &Usage) -> bool {
+    if found.index.is_some() {
+        return true;
+    }
+    let Some(mark) = granted_id(found) else {
+        return false;
+    };
+    // An import does not raise the mark above the ids of its keys.
+    let Some(growth) = usage.highest_id().checked_sub(mark) else {
+        return true;
+    };
+    // An import takes the maximum of its keys.
+    let max_value = value(found.max_value);
+    if max_value < usage.max_value() {
+        return true;
+    }
+    // The keys may have grown since an import, but a wrong guess must not use up another key.
+    growth > (max_value - mark) / BUDGET_DIVISOR
 }
 
 /// Returns the mark of a sequence if that has reached its start. A restore can raise it above the maximum.

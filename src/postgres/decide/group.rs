@@ -106,6 +106,20 @@ impl<'a> Part<'a> {
         self.record?.range_size.filter(|size| *size == range.size)
     }
 
+    /// Returns the size that later sequences inherit, after a run that has `requested` one. A run that
+    /// omits a native sequence cannot raise that size, which may protect a narrow column.
+    pub(crate) fn remembered_size(&self, requested: Option<u64>) -> Option<u64> {
+        let Some(record) = self.record else {
+            return requested;
+        };
+        let native = (self.survey.ranges.values()).filter(|(name, _)| *name == record.name);
+        let selected = self.locals.iter().filter(|local| local.range.is_some());
+        if selected.count() < native.count() {
+            return requested.into_iter().chain(record.range_size).min();
+        }
+        requested.or(record.range_size)
+    }
+
     pub(crate) fn lost_keys(&self) -> impl Iterator<Item = &'a Key> {
         let keys = self.converted.iter().copied();
         keys.filter(|key| matches!(key.source, Source::Lost { .. }))

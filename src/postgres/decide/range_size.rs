@@ -22,7 +22,7 @@ pub(crate) const WIDE_RANGE_IDS: u64 = 1_000_000_000_000;
 const NARROW_RANGE_DIVISOR: u64 = 128;
 /// One run takes at most this fraction of the remaining ids. The usual ranges of all sequences fit into
 /// it, so that one run can renew them all.
-const BUDGET_DIVISOR: u64 = 4;
+pub(crate) const BUDGET_DIVISOR: u64 = 4;
 /// A smaller range may run out between two checks, so it gets a warning.
 const SMALL_RANGE_IDS: u64 = 10_000;
 /// The smallest range, in steps of its sequence. Half of it is left after its two free ends.
@@ -85,9 +85,10 @@ impl Sizes {
                 }
                 outgrown.insert(id, range.size);
             }
+            // A size that the budget has reduced grows again only if the key has been widened.
             let own = chosen
                 .zip(local.range)
-                .map(|(chosen, range)| chosen.min(range.size));
+                .map(|(chosen, range)| chosen.min(range.size.max(room.usual_size())));
             sizes
                 .moved
                 .insert(id, requested.or(own).unwrap_or(sizes.restored));

@@ -18,6 +18,7 @@ use crate::postgres::decide::reading::Reading;
 use crate::postgres::decide::unused::{self, Holder};
 use crate::postgres::error::Finding;
 use crate::postgres::state::database::{Database, ShardId};
+use crate::postgres::state::keys::Reference;
 use crate::postgres::state::record::NativeRange;
 
 /// A range is renewed once less than this fraction of it is left.
@@ -163,6 +164,7 @@ impl Ranges {
                 defects.entry(id).or_insert(Defect::Outgrown);
                 continue;
             }
+            warnings.extend(narrow_references(part, local, &read.range));
             let range = NativeRange {
                 sequence_oid: Some(local.sequence.oid),
                 address: Some(owner_address(group, part, &read.range, wanted, warnings)),
@@ -186,6 +188,22 @@ impl Ranges {
             expected,
         })
     }
+}
+
+/// Returns a warning for each foreign key that cannot store all ids of a range. A migration can add
+/// such a column after the range was sized.
+fn narrow_references(part: &Part<'_>, local: &Local<'_>, range: &NativeRange) -> Vec<Finding> {
+    let references = local.keys.iter().flat_map(|key| &key.narrow_references);
+    references
+        .filter(|reference| reference.max_value < range.last)
+        .map(|Reference { name, max_value }| {
+            let what = format!(
+                "{name} ends at {max_value}, so it cannot refer to every id in the range of {}",
+                local.sequence.relation
+            );
+            Finding::new(what, "change that column to bigint on all shards").on(part.shard())
+        })
+        .collect()
 }
 
 /// Returns the address at which an intact range belongs. A promoted replica and a clone of a disk

@@ -23,8 +23,8 @@ def connect(address):
     return psycopg.connect(address, autocommit=True, prepare_threshold=None)
 
 
-def insert(connection, count=1):
-    return [id for (id,) in connection.execute(BATCH, [count])]
+def insert(connection, count=1, table="photos"):
+    return [id for (id,) in connection.execute(BATCH.replace("photos", table), [count])]
 
 
 def start_server(case, settings=()):
@@ -43,16 +43,17 @@ def restart_nodes(cluster):
 
 
 class Load:
-    """Connections that insert into `photos` during a `with` block, and roll back some of their work.
+    """Connections that insert into a table during a `with` block, and roll back some of their work.
 
     They add every id that they receive to `seen`. An error fails the test unless its class is in `tolerated`.
     """
 
-    def __init__(self, addresses, seen, tolerated=(), sizes=(1, 2, 30, 300)):
+    def __init__(self, addresses, seen, tolerated=(), sizes=(1, 2, 30, 300), table="photos"):
         self.addresses = addresses
         self.seen = seen
         self.tolerated = tolerated
         self.sizes = sizes
+        self.table = table
         self.counts = [0] * len(addresses)
         self.errors = []
         self.stop = threading.Event()
@@ -79,7 +80,7 @@ class Load:
                 with connect(self.addresses[number]) as connection:
                     while not self.stop.is_set():
                         connection.execute("BEGIN")
-                        ids = insert(connection, generator.choice(self.sizes))
+                        ids = insert(connection, generator.choice(self.sizes), self.table)
                         self.seen.extend(ids)
                         self.counts[number] += len(ids)
                         connection.execute("ROLLBACK" if generator.random() < 0.2 else "COMMIT")

@@ -208,6 +208,19 @@ class Claims(Native):
         shard.run(re.search("COMMENT ON.*;", output)[0])
         self.assertTrue(self.check(shard, "--skip", "tags").endswith(" 0 problems\n"))
 
+    def test_check_warns_about_a_later_foreign_key_that_is_too_narrow(self):
+        shards = [self.shard(), self.shard()]
+        self.convert_natively(*shards)
+        for shard in shards:
+            shard.insert()
+            shard.run("CREATE TABLE likes (photo integer REFERENCES photos)")
+
+        self.assertIn("likes.photo ends at 2147483647", self.check(*shards))
+
+        for shard in shards:
+            shard.run("ALTER TABLE likes ALTER photo TYPE bigint; INSERT INTO likes SELECT id FROM photos")
+        self.assertNotIn("warning", self.check(*shards))
+
     def test_next_id_is_above_the_last_value_of_a_moved_or_restored_sequence(self):
         shard = self.shard("CREATE TABLE photos_b (id bigint GENERATED ALWAYS AS IDENTITY)")
 

@@ -514,6 +514,19 @@ class RecordedShards(ReleasedShards):
                 for shard in shards:
                     self.assert_native_keys_continue(shard)
 
+    def test_upgrade_and_renewal_of_native_shards_during_inserts_fail_none_and_repeat_no_id(self):
+        shards = self.restore_native_shards()
+        seen = [id for shard in shards for id in shard.run("SELECT id FROM items")]
+
+        with Load([shard.address() for shard in shards], seen, sizes=(1, 30), table="items") as load:
+            load.wait_for_ids(1)
+            self.convert(*shards)
+            self.convert(*shards, "--renew")
+            load.wait_for_ids(100)
+
+        self.assert_distinct(seen)
+        self.call("postgres", "check", *shards)
+
     def test_copy_of_a_native_shard_gets_new_ranges_of_the_recorded_size(self):
         shards = self.restore_native_shards()
         bounds = [self.bounds(shard) for shard in shards]

@@ -205,10 +205,11 @@ impl Model {
             let record = self.shards[part.shard().id.0]
                 .record
                 .get_or_insert_default();
+            record.name = NAME.to_owned();
             record.settings = Some(decision.settings);
             record.mode = Some(Mode::Native);
             record.mark = Some(mark);
-            record.range_size = ranges.sizes.requested.or(record.range_size);
+            record.range_size = part.remembered_size(ranges.sizes.requested);
         }
         self.shared = Some((decision.settings, mark));
         Ok(decision)

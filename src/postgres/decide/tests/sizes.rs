@@ -46,6 +46,7 @@ fn narrow_reference_limits_the_ranges_but_not_the_sequence() {
             "{text}"
         );
         assert!(model.mark() < reference_max / 4);
+        assert_eq!(warnings(&model.run(&native()).unwrap()), "[]");
         model.reference_max = None;
         model
             .run(&Wanted {
@@ -105,6 +106,36 @@ fn new_shard_inherits_a_smaller_size() {
 
     assert_eq!(model.sizes(), [1_000_000; 2]);
     assert!(text.contains("because an earlier --range"), "{text}");
+}
+
+#[test]
+fn only_a_run_for_all_sequences_raises_the_inherited_size() {
+    for (tables, inherited) in [(&["s0.orders"], 1_000_000), (&["orders"], 500_000_000)] {
+        let mut model = Model::new(BIGINT, &[2]);
+        model.run(&range_of(1_000_000, &[])).unwrap();
+        model.run(&range_of(500_000_000, tables)).unwrap();
+        model.add_table(0);
+
+        model.run(&native()).unwrap();
+
+        assert_eq!(model.sizes(), [500_000_000, inherited, inherited]);
+    }
+}
+
+#[test]
+fn reduced_size_returns_to_the_chosen_one_after_a_widening() {
+    let mut model = Model::new(BIGINT, &[1, 1]);
+    model.reference_max = Some(SMALLINT);
+    model.run(&range_of(1_000_000, &[])).unwrap();
+    model.reference_max = None;
+
+    let renewal = Wanted {
+        renews: true,
+        ..native()
+    };
+    model.run(&renewal).unwrap();
+
+    assert_eq!(model.sizes(), [1_000_000; 2]);
 }
 
 #[test]
