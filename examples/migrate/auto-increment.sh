@@ -3,7 +3,8 @@
 #
 # Each run reads its state from the shards and the cluster:
 # - The sequence NAME.bands is the plan. Its values are the first ids of the bands, so no band is given twice.
-# - The mark of NAME.shards is the highest number of shards that `begin` has listed.
+# - The plan's max_lease is the highest number of shards that `begin` has listed. A restore of the cluster raises
+#   every mark, but changes no setting.
 # - A shard's triggers state its band and the extent of all bands, in the same words as those of band.sql.
 #   They also name the sequence.
 #
@@ -53,6 +54,8 @@ fail() {
     echo "auto-increment.sh: $1" >&2
     exit "${2:-1}"
 }
+
+warn() { echo "warning: $1" >&2; }
 
 # assign VARIABLE NUMBER: assigns a decimal number, or NUMBER_MAX if that is lower.
 assign() {
@@ -139,7 +142,8 @@ read_field() {
 trigger() { identifier "${prefix}_$1"; }
 
 # Reads a shard into these arrays. A number is 0 if the shard lacks its source.
-#   key, type_max                 The quoted AUTO_INCREMENT column, which is empty once it is retired, and its limit
+#   key                           The quoted AUTO_INCREMENT column, which is empty once it is retired
+#   id_column, type_max           That column, or else the only integer column that is primary or unique, and its limit
 #   counter, stride               The table's counter, and the server's auto_increment_increment
 #   stored, stored_below          The highest stored id, and the highest one below the bands
 #   band_first, band_last         The shard's band
@@ -178,12 +182,24 @@ read_shard() {
     fi
 
     assign "counter[i]" "$next"
-    key[i]='' type_max[i]=$NUMBER_MAX stored[i]=0 stored_below[i]=0
-    [[ -n $column ]] || return 0
-    key[i]=$(identifier "$column")
+    key[i]='' id_column[i]='' type_max[i]=$NUMBER_MAX stored[i]=0 stored_below[i]=0
+    if [[ -n $column ]]; then
+        key[i]=$(identifier "$column")
+    else
+        row=$(sql "$i" "SELECT MIN(column_type), MIN(column_name) FROM information_schema.columns
+          WHERE $this_table AND column_key IN ('PRI', 'UNI')
+            AND data_type IN ('tinyint', 'smallint', 'mediumint', 'int', 'bigint') HAVING COUNT(*) = 1 //")
+        if [[ -z $row ]]; then
+            warn "${shards[i]}: cannot tell which column holds the ids, so they are not compared with the mark of $name"
+            return
+        fi
+        IFS=$'\t' read -r type column <<<"$row"
+    fi
+    column=$(identifier "$column")
+    id_column[i]=$column
     type_max[i]=$(type_limit "$type")
-    row=$(sql "$i" "SELECT COALESCE((SELECT MAX(${key[i]}) FROM $table_name WHERE ${key[i]} > 0), 0),
-      COALESCE((SELECT MAX(${key[i]}) FROM $table_name WHERE ${key[i]} > 0 AND ${key[i]} < ${extent_first[i]}), 0) //")
+    row=$(sql "$i" "SELECT COALESCE((SELECT MAX($column) FROM $table_name WHERE $column > 0), 0),
+      COALESCE((SELECT MAX($column) FROM $table_name WHERE $column > 0 AND $column < ${extent_first[i]}), 0) //")
     assign "stored[i]" "${row%$'\t'*}"
     assign "stored_below[i]" "${row#*$'\t'}"
 }
@@ -212,7 +228,7 @@ find_intruders() {
         queries=''
         for i in "${!shards[@]}"; do
             ((i != j && stored[j] >= counter[i] && band_last[i] >= counter[i] && counter[i] >= band_first[i])) || continue
-            queries+="SELECT $i FROM $table_name WHERE ${key[j]} BETWEEN ${counter[i]} AND ${band_last[i]} LIMIT 1 // "
+            queries+="SELECT $i FROM $table_name WHERE ${id_column[j]} BETWEEN ${counter[i]} AND ${band_last[i]} LIMIT 1 // "
         done
         [[ -n $queries ]] || continue
         invaded=$(sql "$j" "$queries")
@@ -235,7 +251,6 @@ read_state() {
     done
     find_intruders
 
-    census=$(show "$name.shards")
     plan=$(show "$name.bands")
     sequence=$(show "$name")
     [[ $sequence != *'"retired":true'* ]] || fail "the sequence $name is retired: choose another name with --sequence"
@@ -257,13 +272,13 @@ read_state() {
         raise bands_last "${band_last[i]}"
     done
 
-    local known
-    read_field known "$census" high
-    ((${#shards[@]} + removed >= known)) ||
-        fail "$table has $known shards, but the command lists ${#shards[@]}: list every shard, or pass --removed N if N of them no longer exist"
+    read_field known_shards "$plan" max_lease
+    ((${#shards[@]} + removed >= known_shards)) ||
+        fail "$table has $known_shards shards, but the command lists ${#shards[@]}: list every shard, or pass --removed N if N of them no longer exist"
 }
 
-is_finished() { [[ -n $sequence ]] && ((mark >= bands_last)); }
+# A restore of the cluster can raise the mark above the bands, but it leaves the maximum at the end of the gap.
+is_finished() { ((mark >= bands_last && sequence_max > bands_last)); }
 has_band() { ((band_first[$1] > 0 && extent_first[$1] > 0)); }
 generates_ids() { [[ -n ${key[$1]} ]] && ((!rejects[$1])); }
 
@@ -314,6 +329,20 @@ need() {
     fi
 }
 
+# After finish, warns of each shard that may have generated the sequence's ids. Every step does so, because the shard
+# looks like any other once it rejects inserts without an id.
+warn_of_repeats() {
+    local i
+    is_finished || return 0
+    # An earlier run with this option has removed the bands on purpose.
+    [[ -z $triggers_only ]] || return 0
+    for i in "${!shards[@]}"; do
+        if generates_ids "$i" && ! has_band "$i" && ((counter[i] > sequence_start)); then
+            warn "${shards[i]} has no band, so ids may have repeated if a writer has omitted the id there: in that case, after reject, run check until it passes, restart the writers, and search for duplicates from $sequence_start on"
+        fi
+    done
+}
+
 require_sequence() {
     [[ -n $sequence ]] && return
     [[ -n $plan ]] || ((bands_last == 0)) ||
@@ -325,10 +354,12 @@ require_rejection() {
     ! generates_ids "$1" || fail "${shards[$1]} still accepts inserts without an id: move every writer, and run reject"
 }
 
-# require_mark SHARD ID
+# require_mark ID...: takes one id per shard. It reports the highest, so that one advance covers all shards.
 require_mark() {
-    (($2 <= mark)) ||
-        fail "${shards[$1]} stores the id $2, which $name has not granted, so ids may repeat: run \`highwater sequence advance $name $2\`, restart the writers that have moved, and search for duplicates"
+    local ids=("$@") i top=0
+    for i in "${!ids[@]}"; do ((ids[i] <= ids[top])) || top=$i; done
+    ((ids[top] <= mark)) ||
+        fail "${shards[top]} stores the id ${ids[top]}, which $name has not granted, so ids may repeat: run \`highwater sequence advance $name ${ids[top]}\`, restart the writers that have moved, and search for duplicates"
 }
 
 # A band on a replica would leave its primary without one.
@@ -381,6 +412,19 @@ load_plan() {
     [[ -z $sequence ]] || fail "the sequence $name already exists: choose another name with --sequence"
     [[ -n $shard_count ]] || fail "the first begin needs the number of shards: count them, and pass --shards N" 2
     choose_plan
+}
+
+# Leases the bands that shards got after the backup of a restored cluster. An advance would also skip spare bands
+# while the restore is pending.
+catch_up_plan() {
+    local first
+    for first in "${band_first[@]}"; do
+        while ((next_band > 0 && next_band <= first)); do
+            change_cluster next "$name.bands"
+            latest_band=$next_band
+            next_band=$((next_band + band_size))
+        done
+    done
 }
 
 # Sets ceiling[SHARD], the highest counter with which the shard has provably generated no id of the gap or of
@@ -469,6 +513,7 @@ step_begin() {
         [[ -n ${key[i]} ]] || fail "${shards[i]}: $table has no AUTO_INCREMENT column"
     done
     load_plan
+    catch_up_plan
     gap_first=$((bands_first - $(gap_size)))
     for i in "${!shards[@]}"; do
         reason=$(need "$i")
@@ -488,9 +533,11 @@ step_begin() {
     echo "highest id: $highest"
     echo "gap: $gap_first to $((bands_first - 1))"
     echo "bands: $bands_first to $bands_last"
-    [[ -n $census ]] || change_cluster sequence create "$name.shards"
-    change_cluster sequence advance "$name.shards" "${#shards[@]}" --yes
-    [[ -n $plan ]] || change_cluster sequence create "$name.bands" --start "$bands_first" --increment "$band_size" --max-value "$bands_last"
+    if [[ -z $plan ]]; then
+        change_cluster sequence create "$name.bands" --start "$bands_first" --increment "$band_size" --max-value "$bands_last" --max-lease "${#shards[@]}"
+    elif ((${#shards[@]} > known_shards)); then
+        change_cluster sequence alter "$name.bands" --max-lease "${#shards[@]}"
+    fi
     for i in $needy; do
         if ((ceiling[i] > gap_first && counter[i] < bands_first)) && ! has_band "$i"; then
             [[ -n $sequence ]] || create_sequence
@@ -510,17 +557,15 @@ step_check() {
     local i reason fix='run begin' failed=''
     require_sequence
     if is_finished; then
-        for i in "${!shards[@]}"; do
-            require_rejection "$i"
-            require_mark "$i" "${stored[i]}"
-        done
+        for i in "${!shards[@]}"; do require_rejection "$i"; done
+        require_mark "${stored[@]}"
         echo "ok: only $name generates ids"
         return
     fi
 
     if [[ -z $plan ]]; then
-        echo "warning: the bands are from band.sql, so this script cannot tell whether every shard is listed" >&2
-        fix="give it an unused band with band.sql, as in docs/guide/migrate.md, and import the output if it had no band; or move every writer, and run reject and finish"
+        warn "the bands are from band.sql, so this script cannot tell whether every shard is listed"
+        fix='give it an unused band with band.sql, as under "Bands from band.sql" in docs/guide/migrate.md; or move every writer, and run reject and finish'
     fi
     for i in "${!shards[@]}"; do
         reason=$(need "$i")
@@ -530,11 +575,12 @@ step_check() {
     for i in "${!shards[@]}"; do
         [[ -n ${key[i]} ]] || fail "${shards[i]} has no AUTO_INCREMENT column, but $name is still in its gap: check HIGHWATER_URL, or run finish"
     done
-    for i in "${!shards[@]}"; do require_mark "$i" "${stored_below[i]}"; done
+    require_mark "${stored_below[@]}"
 
     ((sequence_max < bands_first)) ||
         fail "the maximum of $name is above the gap, so it could grant the ids of the bands: move every writer, and run reject and finish"
     local left=$((bands_first - 1 - mark)) size=$((bands_first - sequence_start))
+    raise left 0
     # An imported sequence starts at 1, far below its gap.
     lower size "$(gap_size)"
     ((left >= size / 5)) || fail "the gap has only $left ids left: move every writer, and run reject and finish"
@@ -580,6 +626,7 @@ step_finish() {
 
     last=$bands_last
     raise last "$highest"
+    raise last "$mark"
     limit=$(final_max "$last")
     # The maximum may have been raised by hand, and it cannot come down from above JSON_MAX.
     ((sequence_max <= JSON_MAX)) || raise limit "$sequence_max"
@@ -611,8 +658,8 @@ step_retire() {
     for i in "${!shards[@]}"; do
         # An earlier run with --triggers-only has left the column and no trigger.
         [[ -n $triggers_only && ${extent_first[i]} == 0 ]] || require_rejection "$i"
-        require_mark "$i" "${stored[i]}"
     done
+    require_mark "${stored[@]}"
 
     for suffix in probe generated_id explicit_id require_id; do drops+="DROP TRIGGER IF EXISTS $(trigger "$suffix") // "; done
     for i in "${!shards[@]}"; do
@@ -683,7 +730,8 @@ if (($(printf %s "$table" | wc -c) > 48)); then prefix=highwater_$(printf %s "$t
 prefix_text=$(string "$prefix")
 
 identity=() engine=() stride=() counter=() rejects=()
-mark=0 sequence_start=0 sequence_max=0 plan_size=0 plan_last=0 latest_band=0
+mark=0 sequence_start=0 sequence_max=0 plan_size=0 plan_last=0 latest_band=0 known_shards=0
 [[ -z $dry_run ]] || echo "dry run: nothing is changed"
 read_state
+warn_of_repeats
 "step_$step"

@@ -7,7 +7,7 @@ import subprocess
 from contextlib import closing, contextmanager
 
 import pymysql
-from nodes import Case, Node
+from nodes import Case, Node, cli
 from orm_support import class_scope
 from pages import block, commands, output_pattern, span
 from servers import CLIENT, Server
@@ -36,7 +36,7 @@ def examples(heading, page=GUIDE):
 (CHECK,) = examples("3. Move the writers")
 REJECT, FINISH = examples("4. Finish")
 (RETIRE,) = examples("Retire the triggers")
-(SPARE_BAND,) = examples("Bands from band.sql")
+FIRST_CHECK, SPARE_BAND = examples("Bands from band.sql")
 
 
 def edit(step, old, new):
@@ -95,6 +95,16 @@ class Shards(Case):
 
     def assert_fails(self, command, message):
         self.assertRegex(self.shell(command, succeeds=False), message)
+
+    def back_up_cluster(self):
+        self.node.cli("backup", self.home / "backup")
+
+    def restore_cluster(self, advance="--advance-suggested"):
+        """Replaces the cluster with its backup, and leaves the restore pending."""
+        self.node.kill()
+        data = self.directory() / "data"
+        cli("restore", self.home / "backup", "--data-dir", data, advance, "--old-cluster-is-stopped")
+        self.node = Node(self, data=data)
 
     def lease(self):
         return int(self.node.cli("next", "comments"))

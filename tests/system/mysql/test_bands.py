@@ -8,15 +8,17 @@ from concurrent.futures import ThreadPoolExecutor
 
 import highwater
 import pymysql
-from nodes import wait_until
+from nodes import Node, wait_until
 from pages import span
 from recipe import (
     BANDS,
     BEGIN,
     CHECK,
     FINISH,
+    FIRST_CHECK,
     GAP,
     GENERATE,
+    GUIDE,
     IN_A_BAND,
     OUTSIDE_BAND,
     PREVIEW,
@@ -301,11 +303,92 @@ class Recipe(Shards):
 
     def test_shard_that_was_rewound_after_finish_is_stopped_again(self):
         self.follow(BEGIN, REJECT, FINISH)
+        # One counter is in its band and the other is below the gap, so Highwater grants the ids of neither.
+        self.shards[0].run("DROP TRIGGER comments_require_id", *GENERATE)
         self.create_database(self.shards[1], "blog")
+        self.generate(1)
 
-        self.assert_fails(CHECK[0], "shard2/blog still accepts.*run reject")
+        self.assert_fails(CHECK[0], "^[^\n]*shard1/blog still accepts.*run reject$")
 
-        self.follow(REJECT, CHECK)
+        self.assertNotIn("repeated", self.shell(REJECT[0]))
+        self.follow(CHECK)
+
+    def test_shard_without_a_band_after_finish_reports_that_ids_may_have_repeated(self):
+        self.follow(BEGIN, REJECT, FINISH)
+        self.create_database(self.shards[1], "blog")
+        self.shards[1].run(f"INSERT INTO comments (id) VALUES ({self.lease()})")
+        self.assertEqual(self.generate(1), self.lease())
+        generated = self.generate(1)
+        warning = f"shard2/blog .*may have repeated.*after reject, run check.*restart the writers.*duplicates from {GAP[0]}"
+
+        for step in (BEGIN, CHECK, FINISH, RETIRE):
+            self.assert_fails(step[0], warning)
+        self.assertRegex(self.shell(REJECT[0]), warning)
+        self.shell(span(self.shell(CHECK[0], succeeds=False), "highwater sequence advance"))
+
+        self.follow(CHECK)
+        self.assertGreater(self.lease(), generated)
+
+    def test_check_finds_a_sequence_that_was_recreated_too_low_after_retire(self):
+        self.follow(BEGIN, REJECT, FINISH, RETIRE)
+        for shard in self.shards:
+            stored = self.lease()
+            shard.run(f"INSERT INTO comments (id) VALUES ({stored})")
+        self.follow(CHECK)
+        self.node = Node(self)
+        self.node.cli("sequence", "create", "comments")
+
+        self.shell(span(self.shell(CHECK[0], succeeds=False), "highwater sequence advance"))
+
+        self.follow(CHECK)
+        self.assertGreater(self.lease(), stored)
+
+    def test_steps_continue_after_a_restore_of_the_cluster(self):
+        self.follow(BEGIN)
+        self.back_up_cluster()
+        self.restore_cluster()
+
+        self.follow(CHECK, BEGIN)
+
+        self.assert_fails(edit(CHECK, BOTH, "shard1/blog"), "has 2 shards")
+        self.follow(REJECT, FINISH, RETIRE)
+        self.assertGreater(self.lease(), BANDS[-1][-1])
+
+    def test_first_begin_works_during_a_pending_restore(self):
+        self.back_up_cluster()
+        self.restore_cluster()
+
+        self.follow(BEGIN)
+
+        self.assertIn(self.lease(), GAP)
+
+    def test_restore_that_skips_past_the_bands_does_not_replace_finish(self):
+        self.follow(BEGIN)
+        self.back_up_cluster()
+        self.restore_cluster(f"--advance-by={BANDS[-1][-1]}")
+
+        self.assert_fails(CHECK[0], "the gap has only 0 ids left.*run reject and finish")
+        self.follow(REJECT)
+        self.shell(FINISH[0])
+
+        self.assertGreater(self.lease(), BANDS[-1][-1])
+
+    def test_restore_that_lacks_spare_bands_gives_none_of_them_again(self):
+        self.follow(BEGIN)
+        self.back_up_cluster()
+        for shard in (0, 1):
+            self.set_counter(shard, BANDS[shard][-1])
+        self.follow(BEGIN)
+        ids = [self.generate(0), self.generate(1)]
+        self.restore_cluster("--advance-by=1000")
+
+        self.assert_fails(CHECK[0], "has not granted: run begin")
+        self.follow(BEGIN)
+
+        self.assertEqual([self.generate(0), self.generate(1)], [key + 1 for key in ids])
+        self.set_counter(0, BANDS[2][-1])
+        self.follow(BEGIN)
+        self.assertGreater(self.generate(0), BANDS[3][-1])
 
     def test_clone_gets_its_own_band(self):
         self.follow(BEGIN)
@@ -399,7 +482,8 @@ class Recipe(Shards):
 
     def test_shard_without_a_spare_band_can_finish(self):
         self.follow(BEGIN)
-        self.node.cli("lease", "comments.bands", len(BANDS) - 2)
+        for _ in BANDS[2:]:
+            self.node.cli("next", "comments.bands")
         self.set_counter(0, BANDS[0][-1])
 
         self.assert_fails(BEGIN[0], "no spare band.*reject and finish")
@@ -529,6 +613,15 @@ class Setups(Shards):
                 self.assert_fails(BEGIN[0], message)
 
                 self.assert_nothing_changed()
+
+    def test_check_warns_if_it_cannot_tell_which_column_was_retired(self):
+        self.node.cli("sequence", "create", "comments")
+        for keys in ("PRIMARY KEY (tenant, id)", "PRIMARY KEY (tenant), UNIQUE (id)"):
+            with self.subTest(keys):
+                self.create_tables(f"CREATE TABLE comments (tenant int, id int, {keys})")
+                self.shards[0].run(f"INSERT INTO comments VALUES (9000, {self.lease()})")
+
+                self.assertRegex(self.shell(CHECK[0]), "warning: shard1/blog.*not compared")
 
     def test_wrong_arguments_are_refused(self):
         self.assert_fails(edit(BEGIN, "--shards 2 ", ""), "pass --shards")
@@ -704,6 +797,17 @@ class ReleasedBands(Shards):
         self.shell(CHECK[0])
         self.assertEqual(self.generate(0), 3_000_000)
 
+    def test_shard_that_was_left_out_gets_a_band_and_its_mark_is_imported(self):
+        self.give_band(2, 2_000_000)
+        self.import_marks("shard2.tsv")
+
+        self.assert_fails(CHECK[0], 'shard1/blog has no band.*"Bands from band.sql"')
+        self.follow(SPARE_BAND)
+        self.shell(span(GUIDE, "highwater sequence import spare"))
+
+        self.shell(CHECK[0])
+        self.assertGreater(self.lease(), 5000)
+
     def test_check_finds_a_band_that_was_given_twice(self):
         self.give_bands(second=1_000_000)
         self.import_marks()
@@ -715,10 +819,10 @@ class ReleasedBands(Shards):
         self.shards[0].run("INSERT INTO comments (id) VALUES (4000)")
         self.import_marks("shard2.tsv")
 
-        self.assert_fails(CHECK[0], "`highwater sequence advance comments 4000`")
+        self.assert_fails(FIRST_CHECK[0], "`highwater sequence advance comments 4000`")
 
         self.shell("highwater sequence advance comments 4000")
-        self.shell(CHECK[0])
+        self.follow(FIRST_CHECK)
 
     def test_finish_skips_the_widest_bands_if_the_shards_disagree(self):
         self.give_bands(second=4_000_000, change="s/3999999/4999999/g; ")
