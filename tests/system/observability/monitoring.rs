@@ -252,14 +252,16 @@ async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
 }
 
 /// Makes a single node's disk nearly full, then slow, then hung. Also causes a usage spike on one
-/// sequence.
+/// sequence, and a failed write to the audit log.
 async fn fail_disk(prometheus: &Prometheus, mut cluster: LocalCluster, faults: &FaultInjector) {
     let disk = rustix::fs::statvfs(cluster.directory()).unwrap();
     let floor_mib = (disk.f_bavail * disk.f_frsize / 8) >> 20;
-    cluster.serve_with(&["--disk-free-mib-min", &floor_mib.min(1 << 20).to_string()]);
+    let floor_mib = floor_mib.min(1 << 20).to_string();
+    cluster.serve_with(&["--disk-free-mib-min", &floor_mib, "--audit-log=/dev/full"]);
     start(&mut cluster).await;
     let url = cluster.url(1).unwrap();
     request("PUT", &url, "sequences/p", json!({})).await;
+    prometheus.wait_for(&firing("one", "HostProblem")).await;
     let fault = |action| DiskFault {
         call: "fdatasync",
         path: "/node-1/",
