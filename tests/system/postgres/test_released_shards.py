@@ -516,7 +516,8 @@ class RecordedShards(ReleasedShards):
 
     def test_upgrade_and_renewal_of_native_shards_during_inserts_fail_none_and_repeat_no_id(self):
         shards = self.restore_native_shards()
-        seen = [id for shard in shards for id in shard.run("SELECT id FROM items")]
+        # Both shards have stored the same ids before their conversion.
+        seen = list({id for shard in shards for id in shard.run("SELECT id FROM items")})
 
         with Load([shard.address() for shard in shards], seen, sizes=(1, 30), table="items") as load:
             load.wait_for_ids(1)
