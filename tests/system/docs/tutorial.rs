@@ -104,9 +104,12 @@ async fn readme_works_from_top_to_bottom() {
     if enter_private_network() {
         let directory = tempfile::tempdir().unwrap();
         let database = postgres(directory.path(), "shards").await;
+        // The page promises that this privilege is enough.
+        let create_role = "CREATE ROLE reader LOGIN CREATEDB;";
+        database.run("postgres", create_role).await;
         let variables = [
             ("PGHOST", database.socket.to_str().unwrap()),
-            ("PGUSER", "postgres"),
+            ("PGUSER", "reader"),
             // Without these, scripts/cluster would use the checkout's builds and data.
             ("CARGO_TARGET_DIR", "target"),
             ("HIGHWATER_DATA", "highwater-data/cluster"),
