@@ -167,7 +167,7 @@ async fn leader_that_cannot_receive_is_replaced() {
 // The follower requests votes but never receives the responses. The other nodes must keep
 // granting.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "tests availability: run scripts/test-release"]
 async fn one_way_partition_of_follower_does_not_disrupt_majority() {
     let mut partitions = Partitions::start(ClusterSize::Three).await;
     let (leader, others) = partitions.leader_and_others().await;

@@ -85,7 +85,7 @@ pub(crate) async fn wait_until_member(
 // databendlabs/openraft#1706: the entries after a snapshot are purged while it is in transit, so
 // the follower needs yet another snapshot.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "tests availability: run scripts/test-release"]
 async fn lagging_follower_catches_up_by_snapshot_over_slow_link() {
     let mut fixture = cluster_with_sequences(setting("SNAPSHOT_SEQUENCES").unwrap_or(10_000)).await;
     let leader = fixture.leader().await;

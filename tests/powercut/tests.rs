@@ -338,6 +338,7 @@ async fn cut_sled(broken: BrokenRule, wanted: usize, random: &mut StdRng) -> Tal
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extends the power cuts of a node: run scripts/test-release"]
 async fn sled_loses_data_only_if_a_sync_rule_is_broken() {
     let mut random = seeded();
 

@@ -129,7 +129,7 @@ fn documented_rust_example_is_the_tested_one() {
 }
 
 #[tokio::test]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "follows a page: run scripts/test-release"]
 async fn chaos_page_examples_print_documented_output() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;

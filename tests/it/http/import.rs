@@ -105,7 +105,7 @@ fn counts(report: &Value) -> [u64; 4] {
 }
 
 #[tokio::test]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "tests load: run scripts/test-release"]
 async fn large_import_succeeds_and_is_idempotent() {
     let fixture = Fixture::start().await;
     let list = fixture.list("many.csv", &generate_csv(LARGE_IMPORT));

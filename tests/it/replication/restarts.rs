@@ -42,7 +42,7 @@ async fn wait_for_grant(client: &Client, sequence: &SequenceName, count: u32) ->
 
 // A restart skips no value.
 #[tokio::test]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "tests gaps: run scripts/test-release"]
 async fn idle_cluster_crash_leaves_no_gap() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = three_nodes_with_fast_elections(directory.path()).await;

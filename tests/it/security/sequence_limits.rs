@@ -133,7 +133,7 @@ async fn auto_create_and_rejected_limits_keep_a_small_cluster_at_level_2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run scripts/test-faults"]
+#[ignore = "tests load: run scripts/test-release"]
 async fn large_growing_table_starts_counting_unless_the_feature_level_is_capped() {
     let mut server = Server::new(&["--feature-level-max", "2"]).await;
     for first in (0..=LARGE).step_by(250) {

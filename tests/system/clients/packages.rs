@@ -19,10 +19,8 @@ macro_rules! python_tests {
 
 python_tests! {
     python_clients_and_fakes_return_the_same_results: "test_parity",
-    python_clients_work_alongside_application_tools: "test_neighbors",
     node_client_tests_pass_with_nodes: "test_node_client.WithNodes",
     node_client_tests_pass_without_nodes: "test_node_client.WithoutNodes",
-    node_client_works_with_test_tools: "test_node_client.WithTools",
 
     go_client_tests_pass: "test_go_client.Package",
     java_client_tests_pass: "test_java_client.Package",
@@ -38,6 +36,8 @@ python_tests! {
     drizzle_recipe_stores_distinct_ids: "test_node_orms.Drizzle",
     typeorm_recipe_stores_distinct_ids: "test_node_orms.TypeOrm",
     node_page_quotes_the_recipes: "test_node_orms.Page",
+    python_clients_work_alongside_application_tools: "test_neighbors",
+    node_client_works_with_test_tools: "test_node_client.WithTools",
 
     django_field_assigns_ids: "test_django",
     django_models_keep_the_ids_of_their_rows: "test_django_models",

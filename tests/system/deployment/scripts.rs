@@ -113,6 +113,7 @@ fn cluster_script_prefers_the_release_build_then_path_then_the_dev_build() {
 }
 
 #[test]
+#[ignore = "tests a script for developers: run scripts/test-release"]
 fn cluster_script_adds_and_keeps_tokens_and_postgres_listeners() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();

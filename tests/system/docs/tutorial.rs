@@ -120,6 +120,7 @@ async fn readme_works_from_top_to_bottom() {
 }
 
 #[test]
+#[ignore = "follows a page: run scripts/test-release"]
 fn getting_started_works_from_top_to_bottom() {
     if enter_private_network() {
         follow(read_page("docs/guide/getting-started.md"), &[]);

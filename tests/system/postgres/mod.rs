@@ -60,14 +60,17 @@ macro_rules! postgres_tests {
 }
 
 postgres_tests! {
+    #[ignore = "extends compat::column_default: run scripts/test-release"]
     column_default_works_as_documented: "test_default",
     shards_repeat_no_id_through_faults: "test_shards.Faults",
+    #[ignore = "extends the tests of the buffer's rules: run scripts/test-release"]
     buffers_work_as_documented: "test_buffer",
     buffer_needs_each_rule: "test_buffer_rules",
     copies_do_not_use_the_buffer_of_their_source: "test_copies.Copies",
     restore_from_another_shard_supplies_no_id: "test_foreign_registers.Restores",
     #[ignore = "tests availability: run scripts/test-release"]
     reserves_are_full_before_an_outage: "test_reserves.Reserves",
+    #[ignore = "tests availability: run scripts/test-release"]
     reserve_covers_an_outage: "test_outages.OneNode",
     dump_of_converted_tables_gives_their_stored_ids: "test_converted_dump",
 
@@ -75,6 +78,7 @@ postgres_tests! {
     convert_refuses_before_the_first_switch: "test_convert.Refusals",
     convert_handles_roles_tokens_and_publications: "test_convert.Setups",
     convert_finishes_after_a_kill_at_each_step: "test_interruptions.Interruptions",
+    #[ignore = "extends check_finds_each_problem: run scripts/test-release"]
     check_accounts_for_sequences_objects_and_shards: "test_check",
     check_fails_or_damaged_shards_work: "test_damage.RandomDamage",
     #[ignore = "extends the random damage: run scripts/test-release"]
@@ -94,6 +98,7 @@ postgres_tests! {
     recovery_refuses_what_it_cannot_know: "test_recovery.Refusals",
     check_finds_each_problem: "test_convert.Check",
     guard_and_stand_in_work_as_documented: "test_guard",
+    #[ignore = "follows a page: run scripts/test-release"]
     recipes_of_the_shard_pages_work: "test_shard_guide.Recipes",
     native_recipes_of_the_shard_pages_work: "test_shard_guide.NativeRecipes",
     #[ignore = "extends the unit tests of connections: run scripts/test-release"]

@@ -146,6 +146,7 @@ async fn assert_clients_survive(fault: impl AsyncFnOnce(&mut LocalCluster, u64))
 }
 
 #[tokio::test]
+#[ignore = "tests availability: run scripts/test-release"]
 async fn clients_leave_a_killed_node() {
     assert_clients_survive(async |cluster, node| cluster.kill(&[node]).await.unwrap()).await;
 }

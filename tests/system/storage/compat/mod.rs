@@ -128,6 +128,7 @@ async fn initialized_directory_starts_a_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "extends the tests of directories and backups: run scripts/test-release"]
 async fn data_directories_can_be_backed_up_offline() {
     for release in releases_since("0.1.0") {
         let fixture = Fixture::unpack(&release, &["data-dirs", "files"]);
@@ -438,6 +439,7 @@ async fn column_default_keeps_working_before_and_after_the_current_script() {
 }
 
 #[tokio::test]
+#[ignore = "the next test has the same cases: run scripts/test-release"]
 async fn sql_scripts_keep_their_names_steps_and_errors() {
     assert_passes("test_released_sql.Scripts").await;
 }
