@@ -439,7 +439,7 @@ async fn column_default_keeps_working_before_and_after_the_current_script() {
 }
 
 #[tokio::test]
-#[ignore = "the next test has the same cases: run scripts/test-release"]
+#[ignore = "PublishedScripts runs the same cases: run scripts/test-release"]
 async fn sql_scripts_keep_their_names_steps_and_errors() {
     assert_passes("test_released_sql.Scripts").await;
 }
