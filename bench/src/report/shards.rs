@@ -107,9 +107,9 @@ pub(super) fn shards(results: &Results) -> String {
         "Measurement",
         "Local sequence",
         "Native key",
-        "Ratio",
+        "Native key's ratio",
         "Buffer",
-        "Ratio",
+        "Buffer's ratio",
     ])];
     for workload in Workload::ALL {
         let [local, native, buffered] = figures(results, workload);

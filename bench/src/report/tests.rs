@@ -1,6 +1,6 @@
 //! Checks the published figures as a reader would, from the text of the pages alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::data::Subject;
 use super::figures::number;
@@ -24,6 +24,11 @@ fn sections(path: &str) -> BTreeMap<String, Vec<Row>> {
             .filter(|block| block.starts_with('|'))
         {
             let head = cells(table.lines().next().unwrap());
+            // A row keeps one cell per header, so the other column would go unchecked.
+            let mut seen = BTreeSet::new();
+            for header in head.iter().filter(|header| !header.is_empty()) {
+                assert!(seen.insert(header), "{heading} has two columns `{header}`");
+            }
             for line in table.lines().skip(2) {
                 rows.push(head.iter().cloned().zip(cells(line)).collect());
             }
@@ -62,12 +67,13 @@ fn expected_ratio(header: &str, row: &Row, rows: &[Row]) -> f64 {
                 ("Ids/s from the buffer", "Ids/s from Redis"),
                 ("Ids/s", "Ids/s with one `lease` call per id"),
                 ("Ids/s", "Ids/s from redis-py"),
-                ("`highwater.next_id`", "Local sequence"),
             ];
             let divide =
                 |(dividend, divisor)| Some(median(row.get(dividend)?) / median(row.get(divisor)?));
             columns.into_iter().find_map(divide).unwrap()
         }
+        "Native key's ratio" => median(&row["Native key"]) / median(&row["Local sequence"]),
+        "Buffer's ratio" => median(&row["Buffer"]) / median(&row["Local sequence"]),
         "Relative to one server" if row["System"].contains("nextval") => {
             relative("Grants/s", "System", &[Subject::PostgresNextval.title()])
         }
@@ -147,11 +153,20 @@ fn readme_repeats_the_ratios_of_the_page() {
     let page = sections(PAGE);
     let etcd = page["Comparison"]
         .iter()
-        .filter(|row| row["Other system"] == Subject::EtcdPut.title() && row["c"] == "64");
-    let times = page["Column default"]
-        .iter()
-        .filter(|row| row["Measurement"].contains(", ms"));
-    let expected = Vec::from_iter(etcd.chain(times).map(|row| row["Ratio"].as_str()));
+        .find(|row| row["Other system"] == Subject::EtcdPut.title() && row["c"] == "64")
+        .unwrap();
+    let inserts = |measurement: &str| {
+        page["Column default"]
+            .iter()
+            .find(|row| row["Measurement"].starts_with(measurement))
+            .unwrap()
+    };
+    let expected = [
+        &etcd["Ratio"],
+        &inserts("A quiet pool")["Native key's ratio"],
+        &inserts("A quiet pool")["Buffer's ratio"],
+        &inserts("A new connection after a pause")["Buffer's ratio"],
+    ];
 
     let readme = std::fs::read_to_string("../README.md").unwrap();
     let block = readme
