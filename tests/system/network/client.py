@@ -75,6 +75,8 @@ class Load:
         self.nodes = nodes
         # The sizes that each node receives in turn.
         self.sizes = IDLE
+        # The time between two requests to a node.
+        self.interval = REQUEST_INTERVAL
         self.grants: list[Grant] = []
         self.last_errors: dict[int, str] = {}
         threading.Thread(target=self.send, daemon=True).start()
@@ -85,7 +87,7 @@ class Load:
             for node in self.nodes:
                 if sizes := self.sizes:
                     threading.Thread(target=self.lease, args=[node, sizes[turn % len(sizes)]], daemon=True).start()
-                time.sleep(REQUEST_INTERVAL / len(self.nodes))
+                time.sleep(self.interval / len(self.nodes))
 
     def lease(self, node: int, size: Size) -> None:
         sent = time.monotonic()

@@ -147,6 +147,30 @@ class SlowLink(NodeFault):
     kbit_per_second: int
 
 
+@dataclass(frozen=True, eq=False)
+class Delay(LinkFault):
+    """A delay of each packet by 50% of the round trip. Only one delay can be active. The model ignores it."""
+
+    round_trip_ms: int
+
+
+@dataclass(frozen=True, eq=False)
+class OccasionalLoss(LinkFault):
+    """The loss of single packets, at least `PACKET_LOSS_SECONDS` apart on each link. The model ignores it."""
+
+
+@dataclass(frozen=True, eq=False)
+class OccasionalQueryLoss(NodeFault):
+    """The loss of each node's next DNS query, and of others at least `QUERY_LOSS_SECONDS` apart. The model ignores it."""
+
+
+@dataclass(frozen=True, eq=False)
+class SlowDisk(NodeFault):
+    """A delay of every fsync. The model ignores it."""
+
+    fsync_ms: int
+
+
 Kind = TypeVar("Kind", bound=Fault)
 
 

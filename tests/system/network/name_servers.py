@@ -5,9 +5,11 @@ from __future__ import annotations
 import socket
 import struct
 import threading
+import time
 from collections.abc import Sequence
 
-from faults import DnsFailure, Fault, dns_failures
+from faults import DnsFailure, Fault, OccasionalQueryLoss, dns_failures, nodes_with
+from tolerance import QUERY_LOSS_SECONDS
 from topology import NAME_SERVERS, address, host_name
 
 # The time that the C library waits for one name server, by default.
@@ -50,6 +52,10 @@ class NameServers:
         self.zone = {host_name(node): address(node) for node in nodes}
         # The failures by the address of the node that sends the query.
         self.failures: dict[str, set[DnsFailure]] = {}
+        # The addresses of the nodes that lose a query occasionally.
+        self.losing: set[str] = set()
+        # The time of the latest such loss, by address.
+        self.lost_at: dict[str, float] = {}
         for server in NAME_SERVERS:
             listener = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
             listener.bind((server, 53))
@@ -58,6 +64,7 @@ class NameServers:
     def apply(self, faults: Sequence[Fault]) -> None:
         """Replaces the active faults."""
         self.failures = {address(node): dns_failures(node, faults) for node in self.nodes}
+        self.losing = {address(node) for node in nodes_with(OccasionalQueryLoss, faults)}
 
     def serve(self, server: str, listener: socket.socket) -> None:
         """Serves queries until the trial's process exits."""
@@ -68,12 +75,20 @@ class NameServers:
                 continue
             if DnsFailure.FIRST_SILENT in failures and server == NAME_SERVERS[0]:
                 continue
+            if server == NAME_SERVERS[0] and self.is_loss_due(client[0]):
+                self.lost_at[client[0]] = time.monotonic()
+                continue
             query = Query(packet)
             response = query.response(SERVFAIL) if DnsFailure.SERVFAIL in failures else self.resolve(query)
             if DnsFailure.SLOW in failures:
                 threading.Timer(SLOW_RESPONSE_SECONDS, listener.sendto, [response, client]).start()
             else:
                 listener.sendto(response, client)
+
+    def is_loss_due(self, sender: str) -> bool:
+        if sender not in self.losing:
+            return False
+        return sender not in self.lost_at or time.monotonic() >= self.lost_at[sender] + QUERY_LOSS_SECONDS
 
     def resolve(self, query: Query) -> bytes:
         if query.name not in self.zone:

@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from disks import preload_variables
 from faults import BlockedOutput, Down, Fault, Frozen, Restart, nodes_with, of_kind
 from topology import API_PORT, PEER_PORT, SCRATCH, address, at_node, host_name
 from violation import Property, Violation
@@ -67,8 +68,11 @@ class Node:
     def start(self) -> None:
         if self.process is not None:
             return
+        environment = {**os.environ, **preload_variables(self.id)}
         with open(self.log.path, "wb") as pipe:
-            self.process = subprocess.Popen(self.command, stdin=subprocess.DEVNULL, stdout=self.log.file, stderr=pipe)
+            self.process = subprocess.Popen(
+                self.command, env=environment, stdin=subprocess.DEVNULL, stdout=self.log.file, stderr=pipe
+            )
 
     def send(self, number: signal.Signals) -> None:
         if self.process is not None:

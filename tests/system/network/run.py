@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Runs seeds and scenarios of network faults against a Highwater binary. It needs root, iproute2 and nftables."""
+"""Runs seeds and scenarios of network faults against a Highwater binary.
+
+It needs root, iproute2, nftables, a C compiler and /dev/net/tun.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +20,11 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 
+from delay_line import TUN_PATH  # noqa: E402
 from scenarios import BY_NAME, SCENARIOS  # noqa: E402
 from topology import ISOLATE  # noqa: E402
 
-TOOLS = ("ip", "tc", "nft", "mount", "nsenter", "setpriv", "setsid", "unshare")
+TOOLS = ("cc", "ip", "tc", "nft", "mount", "nsenter", "setpriv", "setsid", "unshare")
 PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
 CASE_TIMEOUT = 600
 # The model assumes that a running node gets CPU time, even during a build on the same machine. Linux
@@ -56,6 +60,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--program", default=os.environ.get("HIGHWATER_TEST_PROGRAM"), help="the binary [default: $HIGHWATER_TEST_PROGRAM]")
     add("--seeds", type=int, default=0, metavar="N", help="the number of seeds to run on each size")
     add("--first", type=int, default=1, metavar="SEED", help="the first seed [default: 1]")
+    add("--harmless-only", action="store_true", help="end each seed after its harmless phase")
     add("--scenarios", nargs="+", default=[], choices=["all", *BY_NAME], metavar="NAME", help=f"all, {', '.join(BY_NAME)}")
     add("--sizes", nargs="+", type=int, default=[3, 5], choices=[3, 5], help="the numbers of nodes [default: both]")
     add(
@@ -76,7 +81,13 @@ def parse_arguments() -> argparse.Namespace:
     if os.geteuid() != 0:
         parser.error("network namespaces need root")
     if missing := [tool for tool in TOOLS if not shutil.which(tool, path=PATH)]:
-        parser.error(f"{', '.join(missing)} not found: install iproute2, nftables, mount and util-linux")
+        parser.error(f"{', '.join(missing)} not found: install gcc, iproute2, nftables, mount and util-linux")
+    try:
+        os.close(os.open(TUN_PATH, os.O_RDWR))
+    except OSError as error:
+        parser.error(
+            f"packet delay needs {TUN_PATH}: {error.strerror}; run `modprobe tun`, or give the container that device"
+        )
     return arguments
 
 
@@ -101,6 +112,7 @@ def run_case(case: Case, arguments: argparse.Namespace, directory: Path) -> Resu
         program,
         str(case.size),
         case.name,
+        "harmless" if arguments.harmless_only else "all",
         str(directory),
     ]
     # The user's variables could configure the nodes, the resolver or a proxy.

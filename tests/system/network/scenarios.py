@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import json
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from signal import SIGKILL, SIGTERM
 
-from client import metrics
+from client import call, metrics
 from faults import (
     BlackHole,
     BlockedOutput,
+    Delay,
     Dns,
     DnsFailure,
     Down,
     LostConnections,
     NoNewConnections,
+    OccasionalQueryLoss,
     Restart,
     SlowLink,
     Verdict,
@@ -23,14 +27,21 @@ from faults import (
     one_way,
 )
 from model import ESTABLISH_SECONDS
+from name_servers import RESOLVER_TIMEOUT
+from tolerance import QUERY_LOSS_SECONDS
 from trial import STATUS_SECONDS, Trial, note
 from violation import Property, Violation
+from watch import expect_no_alarm
 
 MTU = 1450
 # The elections that do not yet count as a series. A busy machine can cause an election at any moment.
 ELECTIONS_MAX = 2
 OBSERVATION_SECONDS = 30
 SNAPSHOT_TIMEOUT = 90
+# The interval between a node's regular lookups of a peer.
+LOOKUP_INTERVAL = 5
+# The time for the next lookup, for the fault to count as persistent, and for the warning to reach the other nodes.
+WARNING_TIMEOUT = 30
 
 
 @contextmanager
@@ -152,6 +163,49 @@ def snapshot_on_slow_link_causes_no_elections(trial: Trial) -> None:
         trial.expect_healthy()
 
 
+def lost_dns_query_causes_no_alarm(trial: Trial) -> None:
+    trial.start()
+    loss = OccasionalQueryLoss(frozenset([trial.by_role()[-1]]))
+    with expect_no_alarm(trial):
+        trial.change(add=[loss])
+        if not trial.wait_until(lambda: bool(trial.name_servers.lost_at), trial.state_began + QUERY_LOSS_SECONDS):
+            raise RuntimeError(f"the node sent no DNS query for {QUERY_LOSS_SECONDS} s")
+        trial.change(heal=[loss])
+        # A warning that is merely postponed must not pass.
+        trial.hold(WARNING_TIMEOUT - LOOKUP_INTERVAL)
+
+
+def persistent_dns_faults_are_reported(trial: Trial) -> None:
+    """Each kind of failure affects one node, and the remaining node must report them all."""
+    trial.start()
+    observer, *affected = trial.nodes
+
+    def is_reported() -> bool:
+        status, text = call(observer, "GET", "/v1/cluster")
+        warnings = json.loads(text).get("host_warnings", []) if status == 200 else []
+        return {warning["node"] for warning in warnings if warning["source"] == "dns"} == set(affected)
+
+    trial.change(add=[Dns(frozenset([node]), failure) for node, failure in zip(affected, DnsFailure)])
+    if not trial.wait_until(is_reported, trial.state_began + WARNING_TIMEOUT):
+        raise Violation(Property.REPORTED, f"the DNS warnings are not those of nodes {affected} after {WARNING_TIMEOUT} s")
+    note("every DNS fault has a warning")
+    # A warning must outlast a lookup that succeeds late, and the start of the next lookup.
+    if trial.wait_until(lambda: not is_reported(), time.monotonic() + RESOLVER_TIMEOUT + LOOKUP_INTERVAL):
+        raise Violation(Property.REPORTED, "a DNS warning ended before its fault")
+    is_healthy, text = trial.status(observer, "--check")
+    if is_healthy or "DNS" not in text:
+        raise Violation(Property.REPORTED, f"status --check at node {observer}: {text}")
+
+
+def late_status_replies_cause_no_alarm(trial: Trial) -> None:
+    """The round trip exceeds the time that the leader has for a follower's status request, but Raft's timeouts allow it."""
+    trial.start(lambda node: ["--election-timeout-ms", "2000"])
+    with expect_no_alarm(trial):
+        trial.change(add=[Delay(all_pairs(trial.nodes), 400)])
+        trial.hold(2 * STATUS_SECONDS)
+    trial.expect_grants()
+
+
 # Each scenario, with the sizes of cluster that it supports.
 SCENARIOS: dict[Callable[[Trial], None], tuple[int, ...]] = {
     leader_loses_large_packets: (3, 5),
@@ -165,5 +219,8 @@ SCENARIOS: dict[Callable[[Trial], None], tuple[int, ...]] = {
     leader_changes_with_blocked_output: (3,),
     slow_links_cause_no_elections: (3,),
     snapshot_on_slow_link_causes_no_elections: (3,),
+    lost_dns_query_causes_no_alarm: (3,),
+    persistent_dns_faults_are_reported: (5,),
+    late_status_replies_cause_no_alarm: (3, 5),
 }
 BY_NAME = {scenario.__name__: scenario for scenario in SCENARIOS}

@@ -48,7 +48,7 @@ class Brief:
 
 @dataclass(frozen=True)
 class Checked:
-    """A state that lasts long enough for both properties."""
+    """A state that lasts long enough to check the grants and `status`."""
 
     is_idle: bool
     # The roles to offer to `--can-stop`, in order. If it is empty, no node is stopped.
@@ -73,7 +73,7 @@ class Step:
 
 
 class Draw:
-    def __init__(self, seed: int, size: int) -> None:
+    def __init__(self, seed: int | str, size: int) -> None:
         self.random = random.Random(f"{seed}/{size}")
         self.roles = list(range(1, size + 1))
 
@@ -144,17 +144,6 @@ class Draw:
             steps.append(Step([fault for fault in active if fault not in kept], add, state))
             active = kept + lasting(add)
         return steps
-
-
-def run_seed(trial: Trial, seed: int) -> None:
-    steps = Draw(seed, len(trial.nodes)).schedule()
-    print("Schedule, by role (1 is the leader when the step begins):")
-    for number, step in enumerate(steps, 1):
-        print(f"  {number}. {step}")
-    print("Trace, by node id:")
-    trial.start()
-    play(trial, steps)
-    trial.finish()
 
 
 def play(trial: Trial, steps: Sequence[Step]) -> None:

@@ -7,6 +7,7 @@ from client import Grant, Size, repeated_id
 from faults import (
     BlackHole,
     BlockedOutput,
+    Delay,
     Dns,
     DnsFailure,
     Down,
@@ -14,14 +15,20 @@ from faults import (
     Loss,
     LostConnections,
     NoNewConnections,
+    OccasionalLoss,
+    OccasionalQueryLoss,
     Restart,
+    SlowDisk,
     Verdict,
     all_pairs,
     both_ways,
+    of_kind,
     one_way,
 )
+from harmless import draw_phase
 from model import Model
 from schedule import Draw
+from tolerance import silence_timeout_ms, spare_silence_ms
 
 NODES = frozenset([1, 2, 3])
 EVERY_PAIR = all_pairs(NODES)
@@ -92,6 +99,35 @@ class Lookups(unittest.TestCase):
 
     def test_dropped_query_delays_a_node_after_dns_returns(self):
         self.assertEqual(allowance([Dns(NODES, DnsFailure.BOTH_SILENT), SECOND_RESTARTS], [FIRST_DOWN]), 5)
+
+
+class HarmlessPhases(unittest.TestCase):
+    PHASES = [draw_phase(seed, size) for seed in range(1, 201) for size in (3, 5)]
+
+    def test_timeout_is_that_of_the_manual(self):
+        self.assertEqual([silence_timeout_ms(round_trip) for round_trip in (0, 30, 200)], [240, 240, 920])
+
+    def test_disks_and_freezes_share_the_spare_silence(self):
+        for phase in self.PHASES:
+            round_trip = sum(fault.round_trip_ms for fault in of_kind(Delay, phase.early))
+            fsync = sum(fault.fsync_ms for fault in of_kind(SlowDisk, phase.late))
+            freeze = max((freeze.milliseconds for freeze in phase.freezes), default=0)
+            spare = spare_silence_ms(round_trip, len(of_kind(OccasionalLoss, phase.late)))
+            self.assertLessEqual(2 * fsync + freeze, spare, phase)
+
+    def test_slow_disk_has_a_delay(self):
+        # The preloaded library would block the fsync for a delay of 0.
+        self.assertTrue(all(fault.fsync_ms > 0 for phase in self.PHASES for fault in of_kind(SlowDisk, phase.late)))
+
+    def test_seeds_of_ci_draw_every_kind_of_fault(self):
+        phases = [draw_phase(seed, size) for seed in (6, 7) for size in (3, 5)]
+        kinds = {type(fault) for phase in phases for fault in phase.early + phase.late}
+        self.assertEqual(kinds, {Delay, OccasionalLoss, OccasionalQueryLoss, SlowDisk})
+        self.assertTrue(any(phase.freezes for phase in phases))
+
+    def test_seed_determines_the_phase(self):
+        self.assertEqual(str(draw_phase(1, 5)), str(draw_phase(1, 5)))
+        self.assertNotEqual(str(draw_phase(1, 5)), str(draw_phase(2, 5)))
 
 
 class Tools(unittest.TestCase):

@@ -12,6 +12,7 @@ from functools import partial
 
 import topology
 from client import LEASE_TIMEOUT, MIXED, SEQUENCE, Load, Size, call, metrics, repeated_id
+from disks import Disks
 from faults import Down, Fault, Loss, lasting, of_kind
 from model import Model
 from name_servers import NameServers
@@ -32,7 +33,9 @@ POLL_INTERVAL = 0.1
 
 def note(text: str) -> None:
     """Prints a line of the trace, with the time in the format of the nodes' logs."""
-    print(f"{datetime.now(timezone.utc):%H:%M:%S.%f}"[:-3], text, flush=True)
+    now = f"{datetime.now(timezone.utc):%H:%M:%S.%f}"[:-3]
+    # A single write keeps the lines of several threads apart.
+    print(f"{now} {text}\n", end="", flush=True)
 
 
 class Trial:
@@ -42,6 +45,7 @@ class Trial:
         topology.build(self.nodes)
         self.router = Router()
         self.name_servers = NameServers(self.nodes)
+        self.disks = Disks()
         self.model = Model(self.nodes)
         self.load = Load(self.nodes)
         self.faults: list[Fault] = []
@@ -62,9 +66,18 @@ class Trial:
         note(f"faults: {', '.join(map(str, self.faults)) or 'none'}")
         self.router.apply(self.faults)
         self.name_servers.apply(self.faults)
+        self.disks.apply(self.faults)
         self.processes.apply(self.faults)
         self.state_began = time.monotonic()
         self.model.enter(self.faults, self.state_began)
+
+    def freeze(self, node: int, milliseconds: int) -> None:
+        """Pauses a node within the current state. Two calls of `change` would take too long for a short pause."""
+        began = time.monotonic()
+        self.processes.nodes[node].send(signal.SIGSTOP)
+        time.sleep(milliseconds / 1000)
+        self.processes.nodes[node].send(signal.SIGCONT)
+        note(f"node {node} was frozen for {(time.monotonic() - began) * 1000:.0f} ms")
 
     def hold(self, seconds: float) -> None:
         """Returns once the state has lasted this long."""

@@ -8,6 +8,8 @@ class Property(Enum):
     EVERY_NODE = "if all running nodes are such a majority, each of them grants"
     HEALTHY = "if status reports healthy, a lease succeeds at every node"
     CAN_STOP = "the cluster grants without a node that --can-stop approves"
+    HARMLESS = "a harmless fault leaves status healthy, every node ready and the term unchanged"
+    REPORTED = "status reports a fault that persists"
     UNIQUE = "no id repeats"
     RECOVERY = "without faults, the cluster becomes healthy"
     EXIT = "a node exits when it is stopped, and only then"
