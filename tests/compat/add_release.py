@@ -20,7 +20,12 @@ COMPAT = Path(__file__).parent
 INTERFACE = COMPAT / "interface.txt"
 PRIVATE_NETWORK = ["unshare", "--net"]
 # The scripts that users run. Only `highwater postgres` runs the others, so they may move.
-SQL_SCRIPTS = ["clients/postgres/highwater.sql", "clients/postgres/stand_in.sql", "examples/migrate/*.sql"]
+SQL_SCRIPTS = [
+    "clients/postgres/highwater.sql",
+    "clients/postgres/stand_in.sql",
+    "examples/migrate/*.sql",
+    "examples/migrate/auto-increment.sh",
+]
 
 
 def add_facts(release: str, facts: set[str]) -> None:

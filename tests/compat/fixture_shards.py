@@ -11,6 +11,8 @@ from harness import Highwater
 from postgres_server import PostgresServer, running_postgres
 
 LISTENER = "127.0.0.1:21401"
+# The shards record their addresses, so the server has a fixed one.
+POSTGRES_HOST = "127.0.0.1"
 # A database that had this script before its conversion keeps another definition of highwater.next_id.
 FIRST_SCRIPT = Path(__file__).parent / "0.6.0/sql/clients/postgres/highwater.sql"
 # `app` inserts as a member of `writers`, `migrator` owns the tables, and `guest` can only read.
@@ -83,7 +85,10 @@ def insert_rows(server: PostgresServer, database: str, tables: list[str]) -> Non
 
 
 def dump_native_shards(node: Cluster, server: PostgresServer) -> dict[str, str]:
-    """Returns the dumps of two shards with native ranges, and the identity of each. `orders` also has a former range."""
+    """Returns the dumps of two shards with native ranges.
+
+    `orders` and `items` also have former ranges. The chosen size of `items` is above the usual one.
+    """
 
     def insert_into_all_tables() -> None:
         for shard in NATIVE_SHARDS:
@@ -96,7 +101,8 @@ def dump_native_shards(node: Cluster, server: PostgresServer) -> dict[str, str]:
     convert = f"postgres convert {' '.join(NATIVE_SHARDS)} --native --yes"
     node.run(f"{convert} --prefix billing. --table orders --range 1000", convert)
     insert_into_all_tables()
-    node.run(f"{convert} --table orders --range 50000", f"postgres check {' '.join(NATIVE_SHARDS)}")
+    node.run(f"{convert} --table orders --range 50000", f"{convert} --table items --range 30000000")
+    node.run(f"postgres check {' '.join(NATIVE_SHARDS)}")
     insert_into_all_tables()
 
     return {f"{shard}.sql": server.dump(shard) for shard in NATIVE_SHARDS}
@@ -111,7 +117,7 @@ def write_shards(highwater: Highwater) -> None:
     highwater.json("token generate --out admin.token")
     highwater.env["HIGHWATER_TOKEN_FILE"] = "admin.token"
     options = f"--data-dir node --admin-token-file admin.token --postgres-listen {LISTENER}"
-    with running_postgres() as server, node.running_alone(options):
+    with running_postgres(POSTGRES_HOST) as server, node.running_alone(options):
         highwater.env |= server.variables
         server.psql("postgres", ROLES)
         server.create("shard", SCHEMA)

@@ -116,6 +116,8 @@ sequence import odd.csv counter.csv --same-sequences
 sequence import odd.csv even.csv --same-sequences --merge-shards --margin 100; sequence import counter.csv --merge-shards
 sequence import settings.csv; sequence export p --move; sequence export missing
 lease p --cluster-id 11111111111111111111111111111111; sequence show p --cluster-id 11111111111111111111111111111111
+sequence create 20191231; sequence create 20200101
+sequence purge --prefix 20 --before 20200101 --yes; lease 20191231
 errors shard_conflict; agent --listen 127.0.0.1:0 --reserve 15m --max-age 1s
 wait; lease p --timeout 1ms; lease p --ca-cert bad.csv
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
@@ -143,6 +145,7 @@ postgres check postgres; postgres detach shard --yes; postgres detach shard --fo
 NATIVE_COMMANDS = """
 postgres convert first second --native --reserve 1m; postgres convert first second --native --join --prefix none. --yes
 postgres convert first second --native --prefix app. --range 1000 --yes; postgres check first second; postgres check first
+postgres convert first second --renew --yes; postgres convert first --forget postgresql:///missing --dry-run
 postgres convert first --forget missing --dry-run; postgres convert first second --table photos --reserve 1m --yes
 postgres uninstall first second --yes; postgres convert first second --native --yes; postgres uninstall first second
 postgres uninstall first second --yes; postgres convert first second --native --prefix app. --join --dry-run
@@ -158,6 +161,8 @@ REQUESTS: list[tuple[str, str, Any]] = [
     ("POST", "/v1/leases", [{"sequence": "h", "count": 2}]),
     ("POST", "/v1/leases", [{"sequence": "missing"}]),
     ("POST", "/v1/sequences/h/advance", {"to": 50}),
+    ("POST", "/v1/sequences/h/advance?purpose=skip", {"to": 51}),
+    ("POST", "/v1/sequences/h/advance?purpose=grant", {"to": 52}),
     ("POST", "/v1/sequences", [{"sequence": "h", "at_least": 60}]),
     ("DELETE", "/v1/sequences/h", None),
     ("PUT", "/v1/tokens/h", {"hash": "0" * 64, "scopes": ["read"]}),

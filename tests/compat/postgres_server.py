@@ -1,4 +1,4 @@
-"""Runs a PostgreSQL server on a private Unix socket, for the scripts that run `highwater postgres`."""
+"""Runs a PostgreSQL server for the scripts that run `highwater postgres`."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ def programs() -> Path:
 class PostgresServer:
     """The client programs of one server. `variables` directs any other client to that server."""
 
-    def __init__(self, home: Path) -> None:
-        self.variables = {"PGHOST": str(home), "PGPORT": "5432", "PGUSER": "postgres"}
+    def __init__(self, host: str) -> None:
+        self.variables = {"PGHOST": host, "PGPORT": "5432", "PGUSER": "postgres"}
 
     def run(self, program: str, *arguments: str, script: str = "") -> subprocess.CompletedProcess[str]:
         command = [programs() / program, *arguments]
@@ -52,8 +52,11 @@ class PostgresServer:
 
 
 @contextlib.contextmanager
-def running_postgres() -> Iterator[PostgresServer]:
-    """Starts a server whose roles need no password. On leaving the context, stops and deletes it."""
+def running_postgres(host: str = "") -> Iterator[PostgresServer]:
+    """Starts a server whose roles need no password. On leaving the context, stops and deletes it.
+
+    With `host`, its clients use port 5432 of that address, so the caller needs a private network namespace.
+    """
     with tempfile.TemporaryDirectory() as home:
         # SIGINT is a fast shutdown. A killed server would leave a shared memory segment behind.
         launcher = ["setpriv", "--pdeathsig", "INT"]
@@ -66,10 +69,10 @@ def running_postgres() -> Iterator[PostgresServer]:
         launcher += ["env", f"HOME={home}"]
         options = ["--auth=trust", "--encoding=UTF8", "--no-locale", "--username=postgres", "--no-sync"]
         subprocess.check_output([*launcher, programs() / "initdb", "-D", "data", *options], cwd=home)
-        command = [*launcher, programs() / "postgres", "-D", "data", "-h", "", "-k", home, "-p", "5432", "-F"]
+        command = [*launcher, programs() / "postgres", "-D", "data", "-h", host, "-k", home, "-p", "5432", "-F"]
         process = subprocess.Popen([*command, "--log_min_messages=panic"], cwd=home)
         try:
-            server = PostgresServer(Path(home))
+            server = PostgresServer(host or home)
             wait_until("PostgreSQL accepts connections", lambda: server.run("pg_isready").returncode == 0)
             yield server
         finally:

@@ -22,6 +22,17 @@ async fn band_recipe_moves_writers_on_mariadb() {
 }
 
 #[tokio::test]
+async fn script_stays_compatible_with_its_releases_on_mariadb() {
+    assert_passes_on_mariadb("test_released_script").await;
+}
+
+#[tokio::test]
+#[ignore = "tests another server: run scripts/test-release"]
+async fn script_stays_compatible_with_its_releases_on_mysql() {
+    assert_passes_on_mysql("test_released_script").await;
+}
+
+#[tokio::test]
 #[ignore = "extends the recipe under load: run scripts/test-release"]
 async fn band_recipe_survives_mistakes_on_mariadb() {
     assert_passes_on_mariadb("test_bands.Recipe").await;

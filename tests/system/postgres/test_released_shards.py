@@ -27,6 +27,9 @@ NATIVE_DUMPS = ["native1.sql", "native2.sql"]
 # The sequence and the increment of each table in those dumps. Its shared sequence is `billing.TABLE_id_seq`.
 NATIVE_KEYS = {"orders": ("orders_id_seq", 1), "items": ("items_id_seq", 1), "parcels": ("parcels_seq", 50)}
 ORDERS_RANGE_SIZE = 50_000
+# Since release 0.9.0, the server of the fixture has had this address, and `items` has had a chosen size.
+POSTGRES_HOST = "127.0.0.1"
+ITEMS_RANGE_SIZE = 30_000_000
 STAND_IN = ROOT / "clients/postgres/stand_in.sql"
 CONFLICT = 4
 CHECK_FAILED = 10
@@ -37,14 +40,16 @@ OWNER = """
     SELECT json_build_object('server_and_name', system_identifier || ' ' || datname, 'database_oid', oid::bigint,
         'relation_oid', '{}.{}'::regclass::oid::bigint)
     FROM pg_control_system(), pg_database WHERE datname = current_database()"""
+# The location of a shard as release 0.9.0 records it.
+LOCATION = "SELECT system_identifier || '/' || oid FROM pg_control_system(), pg_database WHERE datname = current_database()"
 
 
 class Database:
     """A new database. Its string is its address for a superuser."""
 
-    def __init__(self, server, template="template1"):
+    def __init__(self, server, template="template1", name=None):
         self.server = server
-        self.name = f"db{next(NUMBERS)}"
+        self.name = name or f"db{next(NUMBERS)}"
         server.run(f"CREATE DATABASE {self.name} TEMPLATE {template} STRATEGY file_copy")
 
     def __str__(self):
@@ -68,6 +73,36 @@ class Database:
     def insert(self, table, count=1):
         return self.run(f"INSERT INTO {table} SELECT FROM generate_series(1, {count}) RETURNING id")
 
+    def edit_records(self, edit):
+        """Calls `edit(record, connection)` for each record, and stores the result."""
+        with self.connect("postgres") as admin:
+            definitions = admin.execute("SELECT pg_get_functiondef(oid) FROM pg_proc WHERE proname ~ '^record_of_'")
+            for (definition,) in definitions.fetchall():
+                start, text, end = definition.split("$record$")
+                record = json.loads(text)
+                edit(record, admin)
+                admin.execute("$record$".join([start, json.dumps(record), end]))
+
+
+def native_sequences(record):
+    return record.get("sequence", {}).get("locals", [])
+
+
+def adopt_location(record, admin):
+    """Makes a restored database the one that the release has converted."""
+    if "location" in record.get("shard", {}):
+        record["shard"]["location"] = value(admin, LOCATION)
+
+
+def adopt_ranges(record, admin):
+    """Gives a record the numbers of a restored database, which then owns its ranges."""
+    adopt_location(record, admin)
+    for local in native_sequences(record):
+        schema, table, _ = local["keys"][0]
+        local["range"]["owner"] = value(admin, OWNER.format(schema, table))
+        if "sequence_oid" in local["range"]:
+            local["range"]["sequence_oid"] = value(admin, f"SELECT '{NATIVE_KEYS[table][0]}'::regclass::oid::bigint")
+
 
 class ReleasedShards(IdCase):
     """The cases for one archive. They share a server, and a current node that runs on the release's directory."""
@@ -83,7 +118,7 @@ class ReleasedShards(IdCase):
         cls.keys = json.loads((cls.files / "keys.json").read_text())
         cls.start_node()
         owner.addCleanup(cls.kill_node)
-        cls.server = Postgres(owner)
+        cls.server = Postgres(owner, settings=[f"listen_addresses={POSTGRES_HOST}"])
         cls.server.run((cls.files / "roles.sql").read_text())
         cls.wait_for_node()
         cls.released_marks = cls.marks()
@@ -132,8 +167,8 @@ class ReleasedShards(IdCase):
         return cls.highwater(*arguments, *connection, code=code)
 
     @classmethod
-    def restore(cls, dump):
-        database = Database(cls.server)
+    def restore(cls, dump, name=None):
+        database = Database(cls.server, name=name)
         database.run_file(cls.files / dump)
         return database
 
@@ -141,6 +176,7 @@ class ReleasedShards(IdCase):
     def clone_shard(cls, original):
         shard = Database(cls.server, original.name)
         shard.run((cls.files / "record-shard.sql").read_text(), "postgres")
+        shard.edit_records(adopt_location)
         return shard
 
     @classmethod
@@ -386,17 +422,9 @@ class RecordedShards(ReleasedShards):
     """Adds the cases for the seals, records and native ranges that shards have since release 0.8.0."""
 
     def restore_native_shards(self):
-        """Restores each dump, and gives its records the numbers of the new database, which then owns its ranges."""
         shards = [self.restore(dump) for dump in NATIVE_DUMPS]
         for shard in shards:
-            with self.server.connect("postgres", shard.name) as admin:
-                definitions = admin.execute("SELECT pg_get_functiondef(oid) FROM pg_proc WHERE proname ~ '^record_of_'")
-                for (definition,) in definitions.fetchall():
-                    start, text, end = definition.split("$record$")
-                    record = json.loads(text)
-                    for local in record.get("sequence", {}).get("locals", []):
-                        local["range"]["owner"] = value(admin, OWNER.format(*local["keys"][0]))
-                    admin.execute("$record$".join([start, json.dumps(record), end]))
+            shard.edit_records(adopt_ranges)
         return shards
 
     def replace_node(self, data_dir):
@@ -563,9 +591,80 @@ class RecordedShards(ReleasedShards):
             self.assert_native_keys_continue(shard)
 
 
+class AddressedShards(RecordedShards):
+    """Adds the cases for the addresses, marks, locations and owners that shards record since release 0.9.0."""
+
+    def lose_cluster(self):
+        self.addCleanup(self.replace_node, "node")
+        self.replace_node(f"node{next(NUMBERS)}")
+
+    def test_recorded_address_reveals_a_native_shard_at_another_address(self):
+        shard = self.restore(NATIVE_DUMPS[0], "native1")
+        self.addCleanup(self.server.run, "DROP DATABASE native1 WITH (FORCE)")
+        shard.edit_records(adopt_ranges)
+        moved = f"has the ranges of {POSTGRES_HOST}:5432/native1"
+
+        at_recorded_address = self.call("postgres", "check", f"postgresql://postgres@{POSTGRES_HOST}/native1")
+        at_socket = self.call("postgres", "check", shard)
+
+        self.assertNotIn("has the ranges of", str(at_recorded_address["warnings"]))
+        self.assertIn(moved, str(at_socket["warnings"]))
+
+        bounds = self.bounds(shard)
+        self.convert(shard, "--forget", f"postgresql://{POSTGRES_HOST}/native1")
+        self.assertNotIn(moved, str(self.call("postgres", "check", shard)["warnings"]))
+        self.assertEqual(self.bounds(shard), bounds)
+
+    def test_recorded_marks_cover_the_ranges_of_a_shard_that_is_gone(self):
+        kept, gone = self.restore_native_shards()
+        self.lose_cluster()
+
+        self.convert(kept, "--forget", f"{POSTGRES_HOST}:5432/native2")
+
+        marks = self.marks()
+        for table, (sequence, _) in NATIVE_KEYS.items():
+            last = self.bounds(gone)[sequence][1]
+            self.assertGreater(last, self.bounds(kept)[sequence][1], table)
+            self.assertGreaterEqual(marks[f"billing.{table}_id_seq"], last, table)
+
+    def test_recorded_location_makes_the_recovery_of_a_restored_shard_need_a_margin(self):
+        shards = self.clone_shards()
+        shards[0].edit_records(lambda record, _: record.get("shard", {}).update(location="1/1"))
+        self.lose_cluster()
+
+        self.call("postgres", "convert", *shards, "--yes", code=CONFLICT)
+
+        self.convert(*shards, "--margin", 1_000)
+
+    def test_recorded_owner_reveals_a_sequence_that_was_restored_in_place(self):
+        def replace_owner(record, _):
+            for local in native_sequences(record):
+                local["range"]["sequence_oid"] += 1
+
+        shards = self.restore_native_shards()
+        highest = self.bounds(shards[1])["orders_id_seq"][1]
+        shards[0].edit_records(replace_owner)
+
+        self.call("postgres", "check", *shards, code=CHECK_FAILED)
+
+        self.convert(*shards)
+        self.assertGreater(shards[0].insert("orders")[0], highest)
+
+    def test_renewed_range_keeps_its_chosen_size(self):
+        shards = self.restore_native_shards()
+        highest = self.bounds(shards[1])["items_id_seq"][1]
+
+        self.convert(*shards, "--table", "items", "--renew")
+
+        for shard in shards:
+            first, last = self.bounds(shard)["items_id_seq"]
+            self.assertGreater(first, highest)
+            self.assertAlmostEqual(last - first, ITEMS_RANGE_SIZE, delta=10)
+
+
 def cases_for(archive):
     release = archive.parent.name
-    cases = ReleasedShards if release == "0.7.0" else RecordedShards
+    cases = {"0.7.0": ReleasedShards, "0.8.0": RecordedShards}.get(release, AddressedShards)
     return type(f"Release {release}", (cases,), {"ARCHIVE": archive})
 
 

@@ -1,7 +1,7 @@
 """Checks on a real PostgreSQL server that the SQL scripts stay compatible with those in tests/compat/VERSION/sql.
 
 Each case also runs with a release's own scripts, so it states only what that release did. The commands are those of
-the manuals of 0.6.0 to 0.8.0. Add to this file, but do not adapt a case to a new script.
+the manuals of 0.6.0 to 0.9.0. Add to this file, but do not adapt a case to a new script.
 """
 
 import shutil
@@ -15,7 +15,13 @@ from postgres import Postgres, programs
 from shards import INSERT, ListeningCluster, take, value
 from tools import ROOT
 
-RELEASES = sorted((ROOT / "tests/compat").glob("*/sql"))
+
+def release_of(scripts):
+    """Returns the numbers of the release that has this directory of scripts. As text, 0.10.0 would precede 0.6.0."""
+    return tuple(map(int, scripts.parent.name.split(".")))
+
+
+RELEASES = sorted((ROOT / "tests/compat").glob("*/sql"), key=release_of)
 # The names that the manual documents. The other objects in the schema may change.
 PUBLIC_ROUTINES = ["next_id", "test_connection", "read_marks", "keep_tables", "switch_defaults", "drop_plan"]
 PUBLIC_ROUTINES += ["discard", "reserves", "inline_next_id", "repair_sequences", "fill_reserves"]
@@ -301,6 +307,19 @@ class Scripts(Server):
 
         self.assertEqual({name for name, *_ in released}, {*PUBLIC_ROUTINES, *PUBLIC_RELATIONS})
         self.assertEqual(released - self.public_names(ROOT), set())
+
+    def test_released_script_leaves_the_current_routines_unchanged(self):
+        """Since release 0.9.0, the script calls highwater.release() to detect a later one."""
+        database = Database(self, ROOT)
+        database.install()
+        routines = "SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'highwater'::regnamespace ORDER BY 1"
+        current = database.admin.execute(routines).fetchall()
+
+        for scripts in [scripts for scripts in RELEASES if release_of(scripts) >= (0, 9, 0)]:
+            with self.subTest(str(scripts)):
+                database.psql("-v", "ON_ERROR_STOP=1", "-f", scripts / "clients/postgres/highwater.sql")
+
+                self.assertEqual(database.admin.execute(routines).fetchall(), current)
 
     def test_stand_in_counts_from_1_and_leaves_a_shard_unchanged(self):
         for stand_in in [scripts / STAND_IN for scripts in [*RELEASES, ROOT] if (scripts / STAND_IN).exists()]:
