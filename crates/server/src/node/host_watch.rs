@@ -1,4 +1,4 @@
-//! Starts the periodic checks that set and clear the node's warnings about its host.
+//! Starts the periodic checks behind the node's warnings about its host.
 
 use std::path::PathBuf;
 
@@ -37,12 +37,10 @@ async fn watch_inodes(data_dir: PathBuf, warnings: Warnings) {
         "{}, so it postpones snapshots; delete unrelated files there",
         inodes::EXHAUSTED
     );
+    let mut reporter = warnings.reporter(Source::Inodes);
     loop {
         sleep(CHECK_INTERVAL).await;
-        if inodes::check_exhausted(&data_dir).await {
-            warnings.set(Source::Inodes, &message);
-        } else {
-            warnings.clear(Source::Inodes);
-        }
+        let is_exhausted = inodes::check_exhausted(&data_dir).await;
+        reporter.record(is_exhausted.then(|| message.clone()));
     }
 }

@@ -5,18 +5,20 @@
 //! nothing. Open connections stay open, because they were valid when they were accepted.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
 use super::SecurityError;
 use super::reloadable::{Reload, ReloadOutcome, Reloadable, Source};
 use crate::host;
 use crate::telemetry::metrics::Metrics;
-use crate::telemetry::{stall, warnings};
+use crate::telemetry::stall::CHECK_INTERVAL;
+use crate::telemetry::warnings;
 
 /// The pause between polls.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,15 +77,20 @@ impl Reloader {
     /// Polls the files until the future is dropped. A notification on `reloads` starts a poll
     /// immediately.
     pub(crate) async fn run(mut self, mut reloads: watch::Receiver<()>) {
-        let warnings = self.metrics.warnings.clone();
-        let warn = || warnings.set(warnings::Source::Credentials, STALLED);
+        let source = warnings::Source::Credentials;
+        let mut reporter = self.metrics.warnings.reporter(source);
         while !self.watched.is_empty() {
-            let polled = host::blocking(move || {
+            let mut polled = pin!(host::blocking(move || {
                 self.poll(now());
                 self
-            });
-            let polled = stall::supervise(polled, warn).await;
-            warnings.clear(warnings::Source::Credentials);
+            }));
+            let polled = loop {
+                match timeout(CHECK_INTERVAL, &mut polled).await {
+                    Ok(polled) => break polled,
+                    Err(_elapsed) => reporter.record(Some(STALLED.to_owned())),
+                }
+            };
+            reporter.record(None);
             match polled {
                 Ok(polled) => self = polled,
                 // The poll panicked, so the process is exiting.

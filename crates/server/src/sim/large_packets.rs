@@ -22,6 +22,8 @@ const HIDDEN_LIMIT: usize = 3_000;
 const GIVE_WAY_TIME: Duration = Duration::from_secs(8);
 /// Longer than a node takes to report a stall or a failed path.
 const REPORT_MS: u64 = 10_000;
+/// The time for which a fault must persist before a node warns about it.
+const WARNING_MS: u64 = 15_000;
 
 /// Loses the packets above `limit` between each node of `one` and each node of `other`.
 fn limit_packets(one: &[u64], other: &[u64], limit: usize) {
@@ -164,6 +166,9 @@ fn leader_cannot_be_spared_if_its_followers_lose_each_others_large_packets() {
         let losable: Vec<u64> = (1..=3).filter(|id| voters.can_lose(*id)).collect();
         assert_eq!(losable, followers);
         assert_eq!(status.cluster.tolerates_loss_of, Some(0));
+
+        cluster.run_idle_ms(WARNING_MS);
+        let status = status_at(&mut cluster, leader);
         let warnings = status.host_warnings.iter();
         let warned: Vec<_> = warnings.map(|it| (it.node, it.source.as_str())).collect();
         assert_eq!(warned, [(followers[0], "mtu"), (followers[1], "mtu")]);

@@ -11,9 +11,8 @@ use tokio::time::timeout;
 
 /// The pause between checks.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The number of checks after which a pending operation counts as stalled.
-/// Tests: `only_work_that_stays_pending_is_reported`,
-/// `activity_is_stalled_only_while_an_operation_is_pending_and_none_completes`.
+/// The number of checks after which a starting node names the file that it waits for.
+/// Test: `only_work_that_stays_pending_is_reported`.
 const PENDING_CHECKS_MAX: u32 = 5;
 
 /// Waits for `work`, and calls `on_stall` once if it stalls.
@@ -57,22 +56,16 @@ impl Activity {
 pub(crate) struct Detector {
     /// The operations that had completed at the previous check.
     completed: u64,
-    /// The number of consecutive checks with a pending operation and no progress.
-    pending_checks: u32,
 }
 
 impl Detector {
-    /// Returns whether the activity has stalled. The caller calls it once per [`CHECK_INTERVAL`].
+    /// Returns whether an operation is pending, and none has completed since the previous check.
     pub(crate) fn check(&mut self, activity: &Activity) -> bool {
         let completed = activity.completed.load(Ordering::Relaxed);
         let is_pending = activity.started.load(Ordering::Relaxed) > completed;
-        self.pending_checks = if is_pending && completed == self.completed {
-            self.pending_checks.saturating_add(1)
-        } else {
-            0
-        };
+        let has_progressed = completed != self.completed;
         self.completed = completed;
-        self.pending_checks >= PENDING_CHECKS_MAX
+        is_pending && !has_progressed
     }
 }
 
@@ -89,11 +82,11 @@ mod tests {
         let mut check = || detector.check(&activity);
 
         let when_idle = [(); 9].map(|()| check());
-        let when_pending = activity.track(|| [(); 6].map(|()| check()));
+        let when_pending = activity.track(|| [(); 2].map(|()| check()));
         let when_busy = [(); 9].map(|()| activity.track(&mut check));
 
         assert_eq!(when_idle, [false; 9]);
-        assert_eq!(when_pending, [false, false, false, false, true, true]);
+        assert_eq!(when_pending, [true; 2]);
         assert_eq!(when_busy, [false; 9]);
     }
 

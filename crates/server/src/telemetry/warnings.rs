@@ -1,11 +1,13 @@
 //! The current problems of a node's host, such as a log volume that hangs.
 //!
-//! Each source has at most one warning, which it sets and clears. A warning appears in the node's
+//! Each source checks for faults once per `CHECK_INTERVAL`, and has at most one warning. A warning
+//! needs a fault that persists, and ends at the first check without it. It appears in the node's
 //! log, in its metrics and in the status of every member.
 //!
 //! Invariant: a warning only informs the operator. Readiness, elections and `--can-stop` ignore it.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::{Arc, Mutex};
 
 use highwater_common::sync::IgnorePoison as _;
@@ -20,6 +22,13 @@ use super::stall::CHECK_INTERVAL;
 /// Maximum characters in a message. The rest is cut off.
 /// Test: `message_is_one_line_of_limited_length`.
 const MESSAGE_CHARS_MAX: usize = 300;
+
+/// The number of consecutive checks that must find a fault before it is reported. No fact shows
+/// whether a fault will pass, so this outlasts the longest harmless one: a DNS lookup whose query and
+/// retry are both lost takes 10 s. Counting checks instead of time keeps a paused process from
+/// blaming its host.
+/// Test: `fault_is_reported_only_while_it_persists`.
+const PERSISTENT_CHECKS: u32 = 15;
 
 /// The part of the host that a warning is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,10 +89,7 @@ pub(crate) struct Warnings {
 
 impl Warnings {
     /// Sets the warning of `source`, and logs it unless the source already has one.
-    ///
-    /// `status` prints the message after "node 1: ". It gives the problem and the fix. Every token
-    /// can read it, so it names a flag instead of a path.
-    pub(crate) fn set(&self, source: Source, message: &str) {
+    fn set(&self, source: Source, message: &str) {
         let printable = message.replace(char::is_control, " ");
         let message: String = printable.chars().take(MESSAGE_CHARS_MAX).collect();
         let mut messages = self.messages.lock().ignore_poison();
@@ -95,7 +101,7 @@ impl Warnings {
     }
 
     /// Removes the warning of `source`, if it has one.
-    pub(crate) fn clear(&self, source: Source) {
+    fn clear(&self, source: Source) {
         let mut messages = self.messages.lock().ignore_poison();
         if messages.remove(&source).is_some() {
             tracing::info!(source = source.name(), "host problem has ended");
@@ -103,19 +109,25 @@ impl Warnings {
         }
     }
 
-    /// Keeps the warning of `source` equal to the result of `find_problem`, which runs once per
-    /// check interval and must not block. Never returns.
+    /// Returns the reporter to which `source` passes the result of each check.
+    pub(crate) fn reporter<S>(&self, source: Source) -> Reporter<S> {
+        Reporter {
+            warnings: self.clone(),
+            source,
+            checks: BTreeMap::new(),
+        }
+    }
+
+    /// Runs `find_problem`, which must not block, as the check of `source`. Never returns.
     pub(crate) async fn watch(
         self,
         source: Source,
         mut find_problem: impl FnMut() -> Option<String>,
     ) {
+        let mut reporter = self.reporter(source);
         loop {
             sleep(CHECK_INTERVAL).await;
-            match find_problem() {
-                Some(message) => self.set(source, &message),
-                None => self.clear(source),
-            }
+            reporter.record(find_problem());
         }
     }
 
@@ -146,10 +158,84 @@ impl Warnings {
     }
 }
 
+/// The only way to a source's warning. `S` identifies the subject of a fault, such as a peer, so
+/// that short faults of different subjects do not add up to a persistent one.
+///
+/// `status` prints a message after "node 1: ". It gives the problem and the fix. Every token can
+/// read it, so it names a flag instead of a path.
+#[derive(Debug)]
+pub(crate) struct Reporter<S> {
+    warnings: Warnings,
+    source: Source,
+    /// The subjects that failed the latest check, each with its consecutive failed checks.
+    checks: BTreeMap<S, u32>,
+}
+
+impl<S: Ord> Reporter<S> {
+    /// Records the faults that a check has found. `describe` receives those that persist, and
+    /// returns the message, or `None` if it receives none.
+    pub(crate) fn record_each<F>(
+        &mut self,
+        faults: impl IntoIterator<Item = (S, F)>,
+        describe: impl FnOnce(Vec<F>) -> Option<String>,
+    ) {
+        let before = mem::take(&mut self.checks);
+        let mut persistent = Vec::new();
+        for (subject, fault) in faults {
+            let checks = before.get(&subject).map_or(1, |it| it.saturating_add(1));
+            if checks >= PERSISTENT_CHECKS {
+                persistent.push(fault);
+            }
+            self.checks.insert(subject, checks);
+        }
+        match describe(persistent) {
+            Some(message) => self.warnings.set(self.source, &message),
+            None => self.warnings.clear(self.source),
+        }
+    }
+}
+
+impl Reporter<()> {
+    /// Records the message of the fault that a check has found, for a source with one subject.
+    pub(crate) fn record(&mut self, message: Option<String>) {
+        let fault = message.map(|message| ((), message));
+        self.record_each(fault, |mut messages| messages.pop());
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::telemetry::metrics::{GaugeSet, Metrics};
+
+    /// Runs each group's number of checks, which find faults of its subjects. Returns the warning
+    /// after each group.
+    fn warnings_after(groups: &[(u32, &[&'static str])]) -> Vec<String> {
+        let warnings = Warnings::default();
+        let mut reporter = warnings.reporter(Source::Dns);
+        let describe = |names: Vec<&str>| (!names.is_empty()).then(|| names.join(" "));
+        let after_group = |(checks, subjects): &(u32, &[&'static str])| {
+            for _ in 0..*checks {
+                reporter.record_each(subjects.iter().map(|name| (*name, *name)), describe);
+            }
+            let current = warnings.current().into_iter();
+            current.map(|warning| warning.message).collect()
+        };
+        groups.iter().map(after_group).collect()
+    }
+
+    #[test]
+    fn fault_is_reported_only_while_it_persists() {
+        let short = PERSISTENT_CHECKS - 1;
+
+        let interrupted = warnings_after(&[(short, &["a"]), (1, &[]), (short, &["a"])]);
+        let of_each = warnings_after(&[(short - 1, &["a"]), (1, &["a", "b"]), (2, &["b"])]);
+        let lasting = warnings_after(&[(short, &["a"]), (1, &["a", "b"]), (1, &["b"])]);
+
+        assert_eq!(interrupted, ["", "", ""]);
+        assert_eq!(of_each, ["", "", ""]);
+        assert_eq!(lasting, ["", "a", ""]);
+    }
 
     #[test]
     fn source_has_its_latest_warning_until_it_is_cleared() {

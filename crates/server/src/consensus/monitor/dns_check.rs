@@ -2,20 +2,17 @@
 //!
 //! A connected node needs no lookup, but a restarted one does. Each node therefore repeats its lookups
 //! in the background, so that an operator learns of a fault before a restart. It repeats a failed or
-//! slow lookup sooner, so that the warning ends when DNS has recovered.
-
-use std::time::Duration;
+//! slow lookup sooner, to learn whether the fault persists.
 
 use highwater_common::dns::{LookupFault, Trouble};
 use tokio::time::sleep;
 
 use super::Monitor;
 use crate::host;
+use crate::telemetry::stall::CHECK_INTERVAL;
 use crate::telemetry::warnings::Source;
 use crate::types::{Member, NodeId};
 
-/// The interval between checks, and between repeated lookups of a name.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of checks from one lookup of a healthy name to the next.
 const CHECKS_PER_LOOKUP: u64 = 5;
 
@@ -31,20 +28,18 @@ struct Finding {
 impl Monitor {
     /// Keeps this node's warning about DNS up to date. Runs until the node stops.
     pub(crate) async fn warn_about_dns(&self) {
-        let warnings = &self.handle.metrics().warnings;
+        let mut reporter = self.handle.metrics().warnings.reporter(Source::Dns);
         for check in 1_u64.. {
             sleep(CHECK_INTERVAL).await;
             let membership = self.handle.membership();
             let findings: Vec<Finding> = (membership.nodes())
                 .filter_map(|(id, member)| self.check_name(*id, member))
                 .collect();
-            match warning(&findings) {
-                Some(message) => warnings.set(Source::Dns, &message),
-                None => warnings.clear(Source::Dns),
-            }
             for finding in &findings {
                 host::resolver().refresh(&finding.trouble.error.name);
             }
+            let findings = findings.into_iter().map(|finding| (finding.node, finding));
+            reporter.record_each(findings, |persistent| warning(&persistent));
             if check.is_multiple_of(CHECKS_PER_LOOKUP) && !host::is_simulated() {
                 for (_, member) in membership
                     .nodes()
