@@ -96,7 +96,7 @@ impl Args {
                     CliError::NotReady {
                         within,
                         missing,
-                        runbook: runbook(&status),
+                        runbook: runbook(&status.health()),
                     }
                 }
                 Err(ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. }) => {
@@ -130,7 +130,7 @@ impl Condition {
     /// Describes the unmet condition, or returns `None` if it holds.
     fn missing(&self, readiness: &Readiness) -> Option<String> {
         let voters = &readiness.health;
-        let silent = clause(voters, Failure::Unreachable);
+        let silent = clause(voters, Failure::Unreachable) + &clause(voters, Failure::Late);
         if readiness.leader.is_none() {
             return Some(format!("the cluster has no leader{silent}"));
         }
@@ -170,6 +170,7 @@ fn clause(voters: &Voters, failure: Failure) -> String {
             format!("; nodes {list} have stopped acknowledging log entries")
         }
         (_, Failure::CatchingUp) => format!("; nodes {list} are catching up"),
+        (_, Failure::Late) => format!("; nodes {list} have not reported their status in time"),
     }
 }
 

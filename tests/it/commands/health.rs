@@ -51,6 +51,28 @@ async fn wait_for_peer_answers(urls: &[String], peer: u64, value: u8) {
     .await;
 }
 
+/// Waits until each node has this verdict and tolerance, in its status and in its gauges.
+async fn wait_for_verdict(urls: &[String], verdict: &str, tolerated: u64) {
+    let lines = [
+        format!("\nhighwater_health{{verdict=\"{verdict}\"}} 1"),
+        format!("\nhighwater_tolerates_loss_of {tolerated}"),
+    ];
+    for url in urls {
+        wait_for(async || {
+            let health = status(url).await["health"].take();
+            let accept = ["accept: text/plain"];
+            let gauges = send("GET", &format!("{url}/metrics"), "", &accept).await;
+            let agrees = health["verdict"] == verdict
+                && health["tolerates_loss_of"] == tolerated
+                && lines.iter().all(|line| gauges.text.contains(line));
+            agrees
+                .then_some(())
+                .ok_or(format!("{health}\n{}", gauges.text))
+        })
+        .await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn voter_with_hung_disk_does_not_count_toward_fault_tolerance() {
     let directory = tempfile::tempdir().unwrap();
@@ -164,15 +186,71 @@ async fn follower_reports_only_frozen_nodes_as_unreachable() {
     wait_for_check(&url, 0, "healthy").await;
 
     cluster.freeze(frozen, WAIT_TIMEOUT).await.unwrap();
-    let degraded = format!("degraded: node {frozen} is unreachable\n");
-    assert_eq!(run(&url, "status --check"), (10, degraded));
+    // The node may still count as in contact, but that is not enough to stop another one.
+    assert_eq!(run(&url, &format!("status --can-stop {follower}")).0, 8);
+    wait_for_check(&url, 10, &format!("degraded: node {frozen} is unreachable")).await;
 
     cluster.thaw(frozen).unwrap();
     wait_for_check(&url, 0, "healthy").await;
     cluster.freeze(leader, WAIT_TIMEOUT).await.unwrap();
-    for member in status(&url).await["members"].as_array().unwrap() {
-        assert_eq!(member["reachable"], member["id"] != leader, "{member}");
+    assert_eq!(run(&url, &format!("status --can-stop {follower}")).0, 8);
+    wait_until("only the frozen leader is unreachable", async || {
+        let status = status(&url).await;
+        let mut members = status["members"].as_array().unwrap().iter();
+        members.all(|member| member["reachable"] == (member["id"] != leader))
+    })
+    .await;
+}
+
+// No member can reply within 1 ms, because the leader keeps 2 ms for its own reply.
+#[tokio::test(flavor = "multi_thread")]
+async fn late_replies_leave_the_cluster_healthy_and_hide_no_dead_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let follower = leader % 3 + 1;
+    let other = (leader + 1) % 3 + 1;
+    let urls = [leader, follower].map(|id| cluster.url(id).unwrap());
+    let hurried = async |url: &str| {
+        let response = send("GET", &format!("{url}/v1/cluster?timeout=1ms"), "", &[]).await;
+        response.json()
+    };
+
+    for url in &urls {
+        wait_for_check(url, 0, "healthy").await;
+        let status = hurried(url).await;
+
+        assert_eq!(status["leader"], leader, "{status}");
+        assert_eq!(status["health"]["verdict"], "healthy", "{status}");
+        assert_eq!(status["tolerates_loss_of"], 1, "{status}");
+        let late = &status["members"][usize::try_from(other - 1).unwrap()];
+        assert_eq!(late["reachable"], Value::Null, "{status}");
     }
+
+    cluster.kill(&[other]).await.unwrap();
+    let problem = format!("node {other} is unreachable");
+    for url in &urls {
+        wait_until(&problem, async || {
+            hurried(url).await["health"]["problems"][0]["message"] == problem
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_node_exports_the_verdict_that_it_reports() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let first = leader % 3 + 1;
+    let second = (leader + 1) % 3 + 1;
+    let urls = [leader, first, second].map(|id| cluster.url(id).unwrap());
+
+    wait_for_verdict(&urls, "healthy", 1).await;
+    cluster.kill(&[second]).await.unwrap();
+    wait_for_verdict(&urls[..2], "degraded", 0).await;
+    cluster.kill(&[first]).await.unwrap();
+    wait_for_verdict(&urls[..1], "unavailable", 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

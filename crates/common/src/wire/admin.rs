@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterBody, Number};
+use super::{ClusterBody, HealthBody, Number};
+use crate::health::judge;
 use crate::sequence::{SequenceName, TokenName};
 
 /// The response to `GET /v1/cluster`. Unknown values are null.
@@ -17,6 +18,9 @@ pub struct ClusterStatusBody {
     /// The fields of release 0.1.0.
     #[serde(flatten)]
     pub cluster: ClusterBody,
+    /// The verdict on the cluster's health. A node before release 0.10.0 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<HealthBody>,
     /// Present if a restore affects sequences that are created from now on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreBody>,
@@ -42,11 +46,19 @@ pub struct ClusterStatusBody {
     pub lagging_members: Vec<u64>,
 }
 
-#[cfg(feature = "test-util")]
+impl ClusterStatusBody {
+    /// Returns the node's verdict. For a node that reports none, applies the same function here.
+    pub fn health(&self) -> HealthBody {
+        self.health.clone().unwrap_or_else(|| judge(self))
+    }
+}
+
+#[cfg(any(test, feature = "test-util"))]
 impl From<ClusterBody> for ClusterStatusBody {
     fn from(cluster: ClusterBody) -> Self {
         Self {
             cluster,
+            health: None,
             restore: None,
             restore_wait: None,
             peer_tls_failures: Vec::new(),

@@ -41,7 +41,8 @@ pub struct MemberBody {
     /// The address on which the node accepts peer connections.
     pub peer: String,
     /// Whether the node responded just now to the leader or, without a leader, to the responding
-    /// node.
+    /// node. Null if the reply is late, but the node is still in contact. The other fields are then
+    /// the last known ones.
     pub reachable: Option<bool>,
     /// The last log index known to be on the node's disk.
     pub match_index: Option<u64>,
@@ -85,7 +86,7 @@ pub struct MemberBody {
     pub p99_ms: Option<f64>,
 }
 
-#[cfg(feature = "test-util")]
+#[cfg(any(test, feature = "test-util"))]
 impl MemberBody {
     /// Returns a test member with no optional fields set.
     #[doc(hidden)]

@@ -10,6 +10,7 @@ mod column;
 mod column_type;
 mod extended;
 pub mod facts;
+mod health;
 pub mod hint;
 mod import;
 mod key;
@@ -36,6 +37,7 @@ pub use column::Column;
 pub use column_type::{ColumnOverflow, ColumnType};
 pub use extended::Extended;
 pub use facts::{ProblemBody, ProblemFacts};
+pub use health::{HealthBody, HealthProblemBody, HealthProblemKind, HealthVerdict};
 pub use import::{ImportBody, ImportResult, ImportedBody, ImportsBody};
 pub use key::{
     HEDGED_HEADER, IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError, KEY_HEADER,

@@ -83,6 +83,12 @@ impl Timing {
         self.heartbeat
     }
 
+    /// Returns the measured round trip to the slowest voter.
+    #[must_use]
+    pub(crate) const fn round_trip(self) -> Duration {
+        self.latency.round_trip
+    }
+
     /// Returns how long to wait for a reply that needs no disk write.
     #[must_use]
     pub(crate) fn reply_time(self) -> Duration {

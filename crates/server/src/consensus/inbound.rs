@@ -355,7 +355,7 @@ impl PeerService for Inbound {
     }
 
     async fn cluster(&self, within: Duration) -> ClusterView {
-        self.monitor.collect_status(Instant::now() + within).await
+        self.monitor.report_status(Instant::now() + within).await
     }
 }
 

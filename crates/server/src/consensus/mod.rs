@@ -85,6 +85,7 @@ pub(crate) use leadership::transfer::LeaderTransferError;
 pub(crate) use membership::MemberError;
 pub(crate) use membership::restore_gate::{Gate, RestoreQuorum, RestoreWait};
 pub(crate) use monitor::divergence::DivergenceError;
+pub(crate) use monitor::member_list::MemberList;
 pub(crate) use monitor::progress::Progress;
 pub(crate) use monitor::stalls::Stall;
 pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
@@ -94,7 +95,7 @@ pub(crate) use peer::log_throttle::LogThrottle;
 pub(crate) use peer::messages::{
     BootInfo, CachedLease, CachedReply, Call, Capability, ClusterView, DurablePosition,
     ForwardReply, HistoryConflict, LeaderTransferRefusal, MemberChange, MemberChangeOutcome,
-    MemberRefusal, MemberView, Reply, ValueUse,
+    MemberRefusal, Reply, ValueUse,
 };
 #[cfg(test)]
 pub(crate) use peer::messages::{CachedReplies, LevelRefusal};

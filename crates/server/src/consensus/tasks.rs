@@ -56,6 +56,8 @@ impl Consensus {
         tasks.spawn(async move { this.transfer.transfer_when_unreachable().await });
         let monitor = Arc::clone(&self.monitor);
         tasks.spawn(async move { monitor.warn_about_dns().await });
+        let monitor = Arc::clone(&self.monitor);
+        tasks.spawn(async move { monitor.check_tls_on_demand().await });
         tasks.spawn(Arc::clone(&self.handle).watch_replication());
         let handle = Arc::clone(&self.handle);
         let warnings = handle.metrics().warnings.clone();

@@ -1,45 +1,19 @@
-//! Operations on the cluster as a whole: status, readiness, membership, leadership, backup and
-//! restore.
+//! Operations on the cluster as a whole: readiness, membership, leadership, backup and restore.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use futures::future::join;
 use highwater_common::sync::IgnorePoison as _;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 use super::error::unexpected_outcome;
 use super::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHandle, now_ms};
 use crate::batcher::SubmitError;
-use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, RestoreWait, Stall};
+use crate::consensus::{MemberChange, MemberChangeOutcome, Stall};
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps, Table};
 use crate::telemetry::metrics::Load;
-use crate::telemetry::warnings::Warning;
-use crate::types::{ClusterId, NodeId, OtherSentinel};
-
-/// How long to wait for the members' status. It is shorter than the clients' hedging delay, so that
-/// one silent member does not make this node look slow. A member that has not responded is shown as
-/// unreachable.
-/// Test: `frozen_member_is_reported_unreachable`.
-const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
-
-/// The state of the cluster as this node sees it.
-#[derive(Debug)]
-pub(crate) struct ClusterStatus {
-    pub(crate) cluster: ClusterId,
-    pub(crate) epoch: u64,
-    /// This node.
-    pub(crate) node: NodeId,
-    pub(crate) level: FeatureLevel,
-    pub(crate) view: ClusterView,
-    /// The reachable members with which a new TLS handshake fails, and the reasons.
-    pub(crate) tls_failures: BTreeMap<NodeId, String>,
-    /// The problems of the members' hosts.
-    pub(crate) host_warnings: BTreeMap<NodeId, Vec<Warning>>,
-    pub(crate) restore_wait: Option<RestoreWait>,
-}
+use crate::types::{NodeId, OtherSentinel};
 
 /// The reason why a node should not receive requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,36 +112,6 @@ impl ServiceHandle {
         promotion.map_or(Ok(()), |state| *state.borrow())
     }
 
-    /// Queries every member and returns the cluster's status. Any caller may do this, even during
-    /// recovery.
-    pub(crate) async fn members(
-        &self,
-        context: RequestContext<'_>,
-    ) -> Result<ClusterStatus, ServiceError> {
-        let service = self.running()?;
-        service.check_history()?;
-        let latest = context.deadline.min(Instant::now() + STATUS_TIMEOUT);
-        let monitor = &service.consensus.monitor;
-        let (view, mut tls_failures) =
-            join(monitor.cluster(latest), monitor.tls_failures(latest)).await;
-        let view = view?;
-        tls_failures.retain(|id, _| {
-            view.members
-                .get(id)
-                .is_some_and(|member| member.status.is_some())
-        });
-        Ok(ClusterStatus {
-            cluster: service.cluster,
-            epoch: service.epoch(),
-            node: service.consensus.node(),
-            level: service.consensus.tables().level(),
-            view,
-            tls_failures,
-            host_warnings: monitor.host_warnings(),
-            restore_wait: service.consensus.membership.restore_gate.check().err(),
-        })
-    }
-
     /// Returns the other members that are known to serve Sentinel.
     pub(crate) async fn other_sentinels(self) -> Vec<OtherSentinel> {
         match self.service() {
@@ -190,14 +134,6 @@ impl ServiceHandle {
     pub(crate) fn backup_recorder(&self) -> impl FnOnce() + Send + use<> {
         let metrics = self.metrics.clone();
         move || metrics.set_last_backup(i64::try_from(now_ms() / 1_000).unwrap_or(i64::MAX))
-    }
-
-    /// Calls `read` with the restore steps in this node's table, if the store is open.
-    pub(crate) fn with_restore_steps<T>(&self, read: impl FnOnce(&RestoreSteps) -> T) -> Option<T> {
-        Some(
-            self.tables()?
-                .with_table(|table| read(table.restore_steps())),
-        )
     }
 }
 

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use highwater_common::wire::{HealthBody, HealthProblemKind, HealthVerdict};
+
 use super::headroom::{self, Headroom, Overview};
 use super::{Caller, Permission, Service, ServiceError, ServiceHandle, bulk};
 use crate::consensus::{Consensus, Progress};
@@ -10,6 +12,7 @@ use crate::host;
 use crate::store::DiskState;
 use crate::table::Table;
 use crate::telemetry::metrics::{GaugeSet, Label, TextFormat};
+use crate::types::NodeId;
 
 /// The approximate number of lines in the metrics.
 const LINES: usize = 512;
@@ -34,7 +37,9 @@ impl ServiceHandle {
         }
         let mut gauges = GaugeSet::new();
         let consensus = service.map(|service| &service.consensus);
-        add_raft_gauges(&mut gauges, consensus);
+        let health = service.and_then(Service::known_health);
+        add_health_gauges(&mut gauges, health.as_ref());
+        add_raft_gauges(&mut gauges, consensus, health.as_ref());
         add_store_gauges(&mut gauges, consensus);
         add_clock_gauge(&mut gauges, consensus);
         add_table_gauges(&mut gauges, service);
@@ -43,7 +48,30 @@ impl ServiceHandle {
     }
 }
 
-fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
+fn add_health_gauges(gauges: &mut GaugeSet, health: Option<&HealthBody>) {
+    gauges.add_labeled(
+        "health",
+        "1 for this node's current verdict on the cluster's health, and 0 for the others",
+        HealthVerdict::ALL.map(|verdict| {
+            let labels: Vec<Label> = vec![("verdict", verdict.name().to_owned())];
+            let is_current = health.map(|health| health.verdict == verdict);
+            (labels, is_current.map_or(f64::NAN, f64::from))
+        }),
+    );
+    gauges.add(
+        "tolerates_loss_of",
+        "Number of additional voters that can fail and still leave a connected quorum",
+        health
+            .and_then(|health| health.tolerates_loss_of)
+            .map(float),
+    );
+}
+
+fn add_raft_gauges(
+    gauges: &mut GaugeSet,
+    consensus: Option<&Consensus>,
+    health: Option<&HealthBody>,
+) {
     let progress = consensus.map(|consensus| consensus.monitor.progress());
     let progress = progress.as_ref();
     let count = |read: fn(&Progress) -> u64| progress.map(|progress| float(read(progress)));
@@ -89,19 +117,34 @@ fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
         peers.clone().map(|(id, peer)| {
             let role = if peer.is_voter { "follower" } else { "learner" };
             let labels: Vec<Label> = vec![("peer", id.to_string()), ("role", role.to_owned())];
-            (labels, peer)
+            (labels, *id, peer)
         })
     };
     gauges.add_labeled(
         "peer_lag_entries",
         "Log entries that a peer is missing, reported by the leader",
-        peers().map(|(labels, peer)| (labels, float(peer.lag))),
+        peers().map(|(labels, _, peer)| (labels, float(peer.lag))),
     );
     gauges.add_labeled(
         "peer_answers",
         "1 if a peer responded within the election timeout and neither its disk nor its replication is stalled, otherwise 0",
-        peers().map(|(labels, peer)| (labels, peer.is_responsive.into())),
+        peers().map(|(labels, id, peer)| {
+            let is_stalled = health.is_some_and(|health| is_stalled(id, health));
+            (labels, (peer.acknowledges_heartbeats && !is_stalled).into())
+        }),
     );
+}
+
+/// Returns whether the verdict names a stall of this member's disk or replication.
+fn is_stalled(id: NodeId, health: &HealthBody) -> bool {
+    let mut problems = health
+        .problems
+        .iter()
+        .filter(|it| it.node == Some(id.get()));
+    problems.any(|problem| {
+        problem.is(HealthProblemKind::DiskStalled)
+            || problem.is(HealthProblemKind::ReplicationStalled)
+    })
 }
 
 fn add_store_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {

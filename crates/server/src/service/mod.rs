@@ -26,8 +26,8 @@
 //! - Write the audit log for admin changes, backups and denied requests.
 //! - Limit concurrent backups, and show token uses and restored sequence names only to admins.
 //!
-//! The other operations are in `sequences`, `purge`, `reads`, `spellings`, `tokens`, `cluster` and
-//! `gauges`.
+//! The other operations are in `sequences`, `purge`, `reads`, `spellings`, `tokens`, `cluster`,
+//! `status` and `gauges`.
 
 mod accounting;
 mod auth;
@@ -52,6 +52,7 @@ mod ranking;
 mod reads;
 mod sequences;
 mod spellings;
+mod status;
 mod submit;
 mod tokens;
 
@@ -64,7 +65,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::auth::{Caller, Permission, now_ms};
-pub(crate) use self::cluster::{ClusterStatus, NotReady};
+pub(crate) use self::cluster::NotReady;
 pub(crate) use self::error::ServiceError;
 pub(crate) use self::handle::ServiceHandle;
 pub(crate) use self::idempotency::Execution;

@@ -2,11 +2,11 @@
 //! without node N, and whether the node could rejoin.
 
 use highwater_common::health::Members;
-use highwater_common::wire::{ClusterStatusBody, MemberDisk, MemberRole};
+use highwater_common::wire::{ClusterStatusBody, HealthProblemKind, MemberDisk, MemberRole};
 use serde::Serialize;
 
 use crate::cli::error::Exit;
-use crate::cli::health::{Health, connection_problems, host_problem, tls_problems};
+use crate::cli::health::{Check, messages};
 
 /// The decision and the vote count behind it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -50,7 +50,7 @@ impl CanStop {
     /// Rejects the stop if any peer certificate is unusable. The node needs a new connection to
     /// whichever member is the leader when it returns.
     pub(super) fn with_tls(mut self, status: &ClusterStatusBody) -> Self {
-        let problems = tls_problems(status).join("; ");
+        let problems = messages(&status.health(), &[HealthProblemKind::TlsFailed]);
         if self.can_stop && !problems.is_empty() {
             self.can_stop = false;
             self.verdict = CANNOT_STOP;
@@ -77,7 +77,7 @@ impl CanStop {
 fn evaluate(node: u64, status: &ClusterStatusBody) -> (bool, String) {
     let cluster = &status.cluster;
     if cluster.leader.is_none() {
-        return (false, Health::of(status).reason());
+        return (false, Check::of(&status.health()).reason());
     }
     let voters = Members::of(status).voters();
     let count = voters.count();
@@ -94,9 +94,11 @@ fn evaluate(node: u64, status: &ClusterStatusBody) -> (bool, String) {
     }
     if !voters.can_lose(node) {
         // A warning about the MTU or DNS gives the cause.
-        let warnings = status.host_warnings.iter().map(host_problem);
-        let problems: Vec<String> = warnings.chain(connection_problems(status)).collect();
-        let problems = problems.join("; ");
+        let causes = [
+            HealthProblemKind::HostWarning,
+            HealthProblemKind::ConnectionFailed,
+        ];
+        let problems = messages(&status.health(), &causes);
         return (
             false,
             format!("no connected quorum would remain; {problems}"),
@@ -182,6 +184,19 @@ mod tests {
             "node 2 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 is unreachable"
         );
         assert!(decide(3, one_dead()).0);
+    }
+
+    #[test]
+    fn voter_whose_reply_is_late_does_not_count_toward_quorum() {
+        let mut members = three([Some(0); 3]);
+        members[2].reachable = None;
+
+        let (can, text) = decide(2, members.clone());
+
+        assert!(!can);
+        let reason = "; node 3 has not reported its status in time";
+        assert!(text.ends_with(reason), "{text}");
+        assert!(decide(3, members).0);
     }
 
     #[test]

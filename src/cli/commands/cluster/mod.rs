@@ -8,14 +8,15 @@ use highwater_client::ChangeStatus;
 use highwater_common::health::Members;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, FinishedRestoreBody, MemberBody, RestoreBody,
+    ClusterBody, ClusterStatusBody, FinishedRestoreBody, HealthProblemKind, HealthVerdict,
+    MemberBody, RestoreBody,
 };
 
 use self::can_stop::CanStop;
 use super::prepare;
 use crate::cli::args::{Connect, block_on};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::health::{Health, Role, quorum_loss};
+use crate::cli::health::{Check, Role};
 use crate::cli::output::{Output, Table, or_dash};
 
 const STATUS_EXAMPLES: &str = "\
@@ -123,17 +124,14 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             let status = block_on(connect.unpinned_client()?.cluster_status())??;
             let pin = connect.pin();
             pin.warn_of_mismatch(&status.cluster.cluster, output);
-            let health = Health::of(&status).with_restore_wait(&status);
-            let health = health.with_host_warnings(&status).with_connections(&status);
             if *check {
-                let health = health.with_restore(status.restore.as_ref());
-                let health = health.with_tls(&status);
-                output.data(health.text(), &health)?;
-                return Ok(health.exit());
+                let check = Check::of(&status.health());
+                output.data(check.text(), &check)?;
+                return Ok(check.exit());
             }
             let Some(node) = *can_stop else {
                 let restore = status.restore.as_ref().map(restore_text);
-                let text = text(&status, &health) + &restore.unwrap_or_default();
+                let text = text(&status) + &restore.unwrap_or_default();
                 output.data(text, &status)?;
                 return Ok(Exit::Ok);
             };
@@ -217,7 +215,7 @@ fn finished_text(change: ChangeStatus, finished: &FinishedRestoreBody) -> String
     )
 }
 
-fn text(status: &ClusterStatusBody, health: &Health) -> String {
+fn text(status: &ClusterStatusBody) -> String {
     let ClusterBody {
         cluster: id,
         epoch,
@@ -225,21 +223,24 @@ fn text(status: &ClusterStatusBody, health: &Health) -> String {
         leader,
         term,
         members,
-        tolerates_loss_of,
+        tolerates_loss_of: _,
         feature_level,
     } = &status.cluster;
+    let health = status.health();
     let leader = match leader {
         None => "no leader".to_owned(),
-        Some(_) if quorum_loss(Members::of(status)).is_some() => "no quorum".to_owned(),
+        Some(_) if health.has(HealthProblemKind::QuorumLost) => "no quorum".to_owned(),
         Some(id) => format!("leader {id}"),
     };
     let mut text =
         format!("cluster {id}, epoch {epoch}, {leader}, term {term}, reported by node {node}\n");
-    if let Some(losses) = tolerates_loss_of.filter(|_| health.is_serving()) {
+    if let Some(losses) = health.tolerates_loss_of
+        && health.verdict != HealthVerdict::Unavailable
+    {
         text.push_str(&format!("voter failures tolerated: {losses}\n"));
     }
-    if health.exit() != Exit::Ok {
-        text.push_str(&format!("{}\n", health.text()));
+    if health.verdict != HealthVerdict::Healthy {
+        text.push_str(&format!("{}\n", Check::of(&health).text()));
     }
     if let Some(levels) = levels(*feature_level, members) {
         text.push_str(&levels);
@@ -338,7 +339,7 @@ mod tests {
         let status = cluster.into();
 
         assert_eq!(
-            text(&status, &Health::of(&status)),
+            text(&status),
             "cluster c, epoch 1, no leader, term 3, reported by node 2\n\
              unavailable: the cluster has no leader; see docs/operate/alerts.md#highwaternoleader\n\
              feature level 1 in use; node 1 has not reported a level\n\

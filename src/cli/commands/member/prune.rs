@@ -32,15 +32,13 @@ impl MemberClient<'_> {
         Ok(())
     }
 
-    /// Waits for the leader's list of members. A node without a leader may report an old one.
+    /// Waits for the leader's list of members. A node's own list may be old.
     async fn list_from_leader(&self) -> Result<Vec<MemberBody>, CliError> {
         loop {
             let members = self.retry(async || self.client.members().list().await);
             let members = members.await?;
-            if members
-                .iter()
-                .any(|member| member.role == MemberRole::Leader)
-            {
+            let mut leader = members.iter().filter(|it| it.role == MemberRole::Leader);
+            if leader.any(|leader| leader.reachable == Some(true)) {
                 return Ok(members);
             }
             if self.until <= Instant::now() {

@@ -14,7 +14,7 @@ use ratatui::widgets::{Paragraph, RenderDirection, Sparkline, Wrap};
 use super::summary::{self, SYNC_SLOW_MS};
 use super::{Dashboard, Load};
 use crate::cli::commands::sequence::time::layout_and_end;
-use crate::cli::health::{Role, host_problem};
+use crate::cli::health::Role;
 use crate::cli::humanize::{duration_in_words, used_percent};
 use crate::cli::output::or_dash;
 use crate::cli::screen::Colours;
@@ -25,8 +25,6 @@ const TABLE_HEADER_LINES: usize = 2;
 const CHART_LINES: usize = 3;
 /// Number of events that stay visible when the sequences need the space.
 const EVENTS_MIN: usize = 2;
-/// Number of host warnings shown. `highwater status` lists them all.
-const WARNINGS_MAX: usize = 3;
 
 const MEMBER_COLUMNS: [Column; 8] = [
     Column::new(" NODE", Content::Text, 0),
@@ -64,10 +62,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, colours: Colour
         let text = format!(" This is not the pinned cluster, {pinned}.");
         summary.insert(1, Line::styled(text, colours.alarm()));
     }
-    for warning in sample.status.host_warnings.iter().take(WARNINGS_MAX) {
-        let text = format!(" Warning: {}", host_problem(warning));
-        summary.push(Line::styled(text, colours.style(Color::Yellow)));
-    }
+    summary.extend(summary::problem_lines(sample, colours));
     let members = sample.status.cluster.members.len() + TABLE_HEADER_LINES;
     let sequences = sample.sequences.len() + TABLE_HEADER_LINES;
     // The border of the events and the key help take one line each.

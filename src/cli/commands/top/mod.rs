@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::exhaustion::Outlook;
-use highwater_common::health::{Failure, Members};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ClusterStatusBody, ProblemCode, SequenceStatusBody};
+use highwater_common::wire::{
+    ClusterStatusBody, HealthProblemKind, HealthVerdict, ProblemCode, SequenceStatusBody,
+};
 use highwater_harness::interrupted;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde::Serialize;
@@ -165,12 +166,11 @@ impl Poller {
 
 /// Returns whether the responding node has a stalled disk while the other nodes keep granting.
 fn is_responder_left_behind(status: &ClusterStatusBody) -> bool {
-    let cluster = &status.cluster;
-    let members = Members::of(status);
-    let responder = members.list.iter().find(|member| member.id == cluster.node);
-    let failure = responder.and_then(|member| members.failure(member));
-    let is_granting = cluster.leader.is_some() && members.voters().has_quorum();
-    failure == Some(Failure::StalledDisk) && is_granting
+    let health = status.health();
+    let problems = health.problems.iter();
+    let mut own = problems.filter(|problem| problem.node == Some(status.cluster.node));
+    own.any(|problem| problem.is(HealthProblemKind::DiskStalled))
+        && health.verdict != HealthVerdict::Unavailable
 }
 
 /// Sorts the active sequences, closest to exhaustion first, and keeps the first `SHOWN_MAX`.

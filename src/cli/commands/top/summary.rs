@@ -1,9 +1,11 @@
 //! The summary at the top of `highwater top`: leader, quorum, next exhaustion and disk health.
 
 use highwater_common::exhaustion::{HORIZON_SECONDS, Outlook};
-use highwater_common::health::Members;
-use highwater_common::wire::{ClusterBody, ClusterStatusBody, MemberDisk, SequenceStatusBody};
-use ratatui::style::{Color, Modifier};
+use highwater_common::wire::{
+    ClusterBody, ClusterStatusBody, HealthProblemBody, HealthProblemKind, HealthVerdict,
+    MemberDisk, SequenceStatusBody,
+};
+use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
 
 use super::{Dashboard, Sample};
@@ -14,6 +16,8 @@ use crate::cli::screen::{Colours, fit};
 pub(super) const SYNC_SLOW_MS: f64 = 100.0;
 /// Longest name shown inside a sentence. The rest of the sentence then fits in 80 columns.
 pub(super) const NAME_CHARS_MAX: usize = 24;
+/// Number of problems that get a line of their own. `highwater status` lists them all.
+const PROBLEMS_MAX: usize = 3;
 
 /// Returns the five summary lines.
 pub(super) fn lines(
@@ -50,24 +54,23 @@ pub(super) fn lines(
 /// Returns the lines that name the leader and show how many more nodes can fail.
 fn quorum_lines(status: &ClusterStatusBody, colours: Colours) -> [Line<'static>; 2] {
     let cluster = &status.cluster;
-    let voters = Members::of(status).voters();
-    let count = voters.count();
-    let available = voters.available().count();
-    let quorum = voters.quorum();
-    let counts = if available == voters.reachable() {
+    let health = status.health();
+    let count = health.voters;
+    let available = health.available_voters;
+    let counts = if available == health.reachable_voters {
         format!(" Voters reachable: {available} of {count}.")
     } else {
         format!(" Voters that can write: {available} of {count}.")
     };
     let alarm = |text: String| Line::styled(text, colours.alarm());
     // A leader that has lost its quorum still reports itself as leader, so check the quorum first.
-    let Some(spare) = voters.spare() else {
+    if health.has(HealthProblemKind::QuorumLost) {
         return [
             alarm(" Quorum lost: the cluster cannot grant ids.".to_owned()),
-            alarm(format!("{counts} A quorum needs {quorum}.")),
+            alarm(format!("{counts} A quorum needs {}.", health.quorum)),
         ];
-    };
-    let Some(leader) = cluster.leader else {
+    }
+    let Some((leader, spare)) = cluster.leader.zip(health.tolerates_loss_of) else {
         let text = " No leader: the cluster cannot grant ids until one is elected.";
         // Without a leader, a 0.1.0 node does not report which members are reachable.
         let is_known = (cluster.members.iter()).all(|member| member.reachable.is_some());
@@ -85,8 +88,43 @@ fn quorum_lines(status: &ClusterStatusBody, colours: Colours) -> [Line<'static>;
             "{counts} The cluster can tolerate {spare} failures."
         )),
     };
-    let leader = format!(" Leader: node {leader}, term {}.", cluster.term);
-    [Line::styled(leader, colours.style(Color::Green)), tolerance]
+    let term = cluster.term;
+    let verdict = health.verdict.name();
+    let leader = format!(" Leader: node {leader}, term {term}. The cluster is {verdict}.");
+    [
+        Line::styled(leader, style(health.verdict, colours)),
+        tolerance,
+    ]
+}
+
+/// Returns a line for each of the first problems that the other lines and the members do not show.
+pub(super) fn problem_lines(sample: &Sample, colours: Colours) -> Vec<Line<'static>> {
+    let is_shown = |problem: &HealthProblemBody| {
+        [
+            HealthProblemKind::QuorumLost,
+            HealthProblemKind::NoLeader,
+            HealthProblemKind::Unreachable,
+            HealthProblemKind::DiskStalled,
+            HealthProblemKind::DiskFull,
+        ]
+        .iter()
+        .any(|kind| problem.is(*kind))
+    };
+    let problems = sample.status.health().problems.into_iter();
+    let problems = problems.filter(|problem| !is_shown(problem));
+    let lines = problems.take(PROBLEMS_MAX).map(|problem| {
+        let text = format!(" Warning: {}", problem.message);
+        Line::styled(text, colours.style(Color::Yellow))
+    });
+    lines.collect()
+}
+
+fn style(verdict: HealthVerdict, colours: Colours) -> Style {
+    match verdict {
+        HealthVerdict::Healthy => colours.style(Color::Green),
+        HealthVerdict::Degraded => colours.style(Color::Yellow),
+        HealthVerdict::Unavailable => colours.alarm(),
+    }
 }
 
 /// Returns the line that shows which sequence will be exhausted first, and when.

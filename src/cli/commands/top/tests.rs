@@ -1,5 +1,7 @@
+use highwater_common::health::Members;
 use highwater_common::wire::{
-    ClusterBody, HostWarningBody, MemberBody, MemberDisk, MemberRole, Number, SequenceBody,
+    ClusterBody, HostWarningBody, MemberBody, MemberDisk, MemberRole, Number, RestoreBody,
+    SequenceBody,
 };
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -119,6 +121,27 @@ fn shows_host_warnings() {
 }
 
 #[test]
+fn shows_the_verdict_of_a_pending_restore() {
+    let mut sample = sample();
+    sample.status.restore = Some(RestoreBody {
+        pending: true,
+        advance_by: Number::from(1),
+        advance_percent: 0,
+        unused_floors: 0,
+    });
+    let mut dashboard = Dashboard::default();
+    dashboard.add(sample);
+
+    let shown = shown(&dashboard);
+
+    assert!(
+        shown.contains("term 7. The cluster is degraded."),
+        "{shown}"
+    );
+    assert!(shown.contains("Warning: a restore is pending"), "{shown}");
+}
+
+#[test]
 fn renders_summary_members_and_sequences() {
     let dashboard = Dashboard {
         sample: Some(sample()),
@@ -131,7 +154,7 @@ fn renders_summary_members_and_sequences() {
         lines[..5],
         [
             "highwater top cluster 8c1f7e2a, via node 1",
-            "Leader: node 2, term 7.",
+            "Leader: node 2, term 7. The cluster is healthy.",
             "Voters reachable: 3 of 3. The cluster can tolerate 1 failure.",
             "Next exhaustion: orders in 5 days (90.00% used).",
             "Disks are healthy. Slowest fsync: 1.5 ms (node 3).",

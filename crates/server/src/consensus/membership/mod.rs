@@ -36,6 +36,7 @@ use super::handle::RaftHandle;
 use super::leadership::LeaderTransfer;
 use super::leadership::transfer::TransferError;
 use super::monitor::Monitor;
+use super::monitor::member_list::MemberList;
 use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::{
     Call, LeaderReply, MemberChange, MemberChangeOutcome, MemberRefusal, MemberReply,
@@ -241,7 +242,7 @@ impl MembershipManager {
             let state = ClusterState {
                 leader: self.handle.node(),
                 membership: membership.clone(),
-                view,
+                members: MemberList::of(&view),
                 table: self.handle.tables().table(),
             };
             let rejection = match state.plan(change) {
@@ -250,7 +251,7 @@ impl MembershipManager {
                         ?change,
                         ?action,
                         voters = ?membership.membership().get_joint_config(),
-                        unavailable_voter = state.view.unavailable_voter().map(NodeId::get),
+                        unavailable_voter = state.members.unavailable_voter().map(NodeId::get),
                         "planned the next step of a membership change"
                     );
                     return Ok(action);

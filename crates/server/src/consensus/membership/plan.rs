@@ -6,9 +6,8 @@ use highwater_common::health::Failure;
 use openraft::ChangeMembers;
 
 use super::PROMOTION_LAG_MAX;
-use crate::consensus::peer::messages::{
-    ClusterView, LeaderReply, MemberChange, MemberRefusal, MemberReply, MemberView,
-};
+use crate::consensus::monitor::member_list::MemberList;
+use crate::consensus::peer::messages::{LeaderReply, MemberChange, MemberRefusal, MemberReply};
 use crate::table::Table;
 use crate::types::{Member, NodeId, StoredMembership};
 
@@ -47,7 +46,7 @@ pub(super) struct ClusterState {
     /// This node.
     pub(super) leader: NodeId,
     pub(super) membership: StoredMembership,
-    pub(super) view: ClusterView,
+    pub(super) members: MemberList,
     pub(super) table: Table,
 }
 
@@ -106,7 +105,7 @@ impl ClusterState {
         if self.is_voter(node) {
             return Ok(Action::Nothing);
         }
-        if let Some(voter) = self.view.unavailable_voter() {
+        if let Some(voter) = self.members.unavailable_voter() {
             return Err(LeaderReply::Refused(MemberRefusal::VoterUnavailable {
                 voter,
             }));
@@ -206,12 +205,15 @@ impl ClusterState {
     fn check_caught_up(&self, node: NodeId) -> Result<(), MemberReply> {
         debug_assert!(!self.is_voter(node), "node {node} is already a voter");
         self.check_member(node)?;
-        let lag = match self.view.failure(node) {
+        let lag = match self.members.failure(node) {
             // Such a learner may still show no lag.
-            Some(Failure::Unreachable | Failure::StalledDisk | Failure::StalledReplication) => None,
-            Some(Failure::CatchingUp) | None => {
-                self.view.members.get(&node).and_then(MemberView::lag)
-            }
+            Some(
+                Failure::Unreachable
+                | Failure::Late
+                | Failure::StalledDisk
+                | Failure::StalledReplication,
+            ) => None,
+            Some(Failure::CatchingUp) | None => self.members.lag(node),
         };
         if lag.is_some_and(|lag| lag <= PROMOTION_LAG_MAX) {
             return Ok(());
@@ -251,7 +253,7 @@ impl ClusterState {
 
     /// Rejects a voter set unless a majority of it is available.
     fn check_quorum(&self, ids: &BTreeSet<NodeId>) -> Result<(), MemberReply> {
-        let voters = self.view.as_voters(ids.iter().copied());
+        let voters = self.members.as_voters(ids.iter().copied());
         if voters.has_quorum() {
             debug_assert!(!ids.is_empty(), "a membership needs a voter");
             return Ok(());
@@ -270,7 +272,7 @@ impl ClusterState {
         let LeaderReply::Refused(MemberRefusal::LosesQuorum { voters, .. }) = rejection else {
             return false;
         };
-        let voters = self.view.as_voters(voters.iter().copied());
+        let voters = self.members.as_voters(voters.iter().copied());
         voters.quorum() <= voters.reachable()
     }
 }

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use futures::future::{Either, join, join_all, select};
+use futures::future::{Either, join, join_all, maybe_done, select};
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::{Instant, timeout_at};
 
@@ -32,12 +32,26 @@ impl Monitor {
     pub(crate) async fn cluster(&self, deadline: Instant) -> Result<ClusterView, ReadError> {
         let _permit = self.limiter.acquire_status_query(deadline).await?;
         let mut view = self.view(deadline).await;
-        // The leader cannot poll a member that it does not reach, but this node may.
+        self.add_connection_failures(&mut view);
+        Ok(view)
+    }
+
+    /// Returns the time that distance adds to a query at this node: one round trip to the leader,
+    /// and one from there to the members.
+    pub(crate) fn relay_time(&self) -> Duration {
+        match self.handle.leader() {
+            Leader::Remote(..) => self.handle.timing().round_trip() * 2,
+            Leader::Local(_) | Leader::Unknown => Duration::ZERO,
+        }
+    }
+
+    /// Adds the failed connections that this node has found. The leader cannot poll a member that
+    /// it does not reach, but this node may.
+    pub(super) fn add_connection_failures(&self, view: &mut ClusterView) {
         for (to, sources) in self.connection_failures() {
             let failed = view.report.failed_connections.entry(to);
             failed.or_default().extend(sources);
         }
-        Ok(view)
     }
 
     async fn view(&self, deadline: Instant) -> ClusterView {
@@ -62,29 +76,44 @@ impl Monitor {
 
     /// Returns the view of `leader`, or this node's if it does not reply as the leader.
     async fn view_from(&self, leader: &Leader, deadline: Instant) -> ClusterView {
-        let reported = match leader {
-            Leader::Local(_) => Some(self.collect_status(deadline).await),
-            Leader::Remote(id, member) => {
-                // The leader waits for a silent member until its own deadline, so give it only half
-                // of the time. Its reply then arrives before this node gives up.
-                let halfway = halfway_to(deadline);
-                let mut reply = pin!(self.query_leader(*id, member, halfway, deadline));
-                match timeout_at(halfway, &mut reply).await {
-                    Ok(reported) => reported,
-                    // The leader itself may be silent, so use the other half for the members too.
-                    Err(_elapsed) => {
-                        let own = self.query_members(self.local_view(), deadline);
-                        let (reported, own) = join(reply, own).await;
-                        return reported.filter(|view| view.leader.is_some()).unwrap_or(own);
-                    }
+        match leader {
+            Leader::Local(_) => {
+                let view = self.report_status(deadline).await;
+                if view.leader.is_some() {
+                    return view;
                 }
             }
-            Leader::Unknown => None,
-        };
-        match reported {
-            Some(view) if view.leader.is_some() => view,
-            _ => self.query_members(self.local_view(), deadline).await,
+            Leader::Remote(id, member) => return self.relayed_view(*id, member, deadline).await,
+            Leader::Unknown => {}
         }
+        self.query_members(self.local_view(), deadline).await
+    }
+
+    /// Returns the view of the leader `id`, or this node's if it does not reply as the leader.
+    async fn relayed_view(&self, id: NodeId, member: &Member, deadline: Instant) -> ClusterView {
+        // The leader waits for a silent member until its own deadline, so give it only half of the
+        // time. Its reply then arrives before this node gives up.
+        let halfway = halfway_to(deadline);
+        let mut reply = pin!(self.query_leader(id, member, halfway, deadline));
+        let mut own = pin!(maybe_done(self.query_members(self.local_view(), deadline)));
+        let reported = match timeout_at(halfway, &mut reply).await {
+            Ok(reported) => reported,
+            // The leader itself may be silent, so use the other half for the members too.
+            Err(_elapsed) => match select(reply, own.as_mut()).await {
+                Either::Left((reported, _)) => reported,
+                Either::Right(((), reply)) => reply.await,
+            },
+        };
+        let is_late = reported.is_none();
+        if let Some(view) = reported.filter(|view| view.leader.is_some()) {
+            return view;
+        }
+        own.as_mut().await;
+        let mut view = own.take_output().unwrap_or_default();
+        if is_late {
+            self.excuse_late_leader(&mut view);
+        }
+        view
     }
 
     /// Requests the status that the leader can collect by `collect_by`, and waits for it until
@@ -137,6 +166,16 @@ impl Monitor {
             appended_bytes: self.log_size.appended_bytes(),
             snapshot_index: self.log_size.snapshot().map(|last| last.index()),
         }
+    }
+
+    /// Returns the result of [`Monitor::collect_status`] for an operator, in which a member that is
+    /// in contact is late instead of unreachable.
+    pub(crate) async fn report_status(&self, deadline: Instant) -> ClusterView {
+        let mut view = self.collect_status(deadline).await;
+        if view.leader.is_some() {
+            self.excuse_late_members(&mut view);
+        }
+        view
     }
 
     /// Queries all members concurrently and adds their replication progress. Only the leader knows

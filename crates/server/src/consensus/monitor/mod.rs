@@ -11,7 +11,9 @@ mod cluster_status;
 pub(super) mod divergence;
 mod dns_check;
 mod host_warnings;
+mod last_known;
 mod leader_events;
+pub(super) mod member_list;
 mod peer_connections;
 mod peer_events;
 mod poll;
@@ -23,6 +25,7 @@ mod tls_check;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use self::last_known::LastKnown;
 use self::peer_connections::FailedConnections;
 use self::sentinels::Sentinels;
 use self::stalls::PolledStall;
@@ -45,13 +48,14 @@ pub(crate) struct Monitor {
     /// The highest feature level that this node supports.
     level_max: FeatureLevel,
     recent: LoadSampler,
+    last_known: Mutex<LastKnown>,
     stall: Mutex<Option<PolledStall>>,
     failed_connections: Mutex<FailedConnections>,
     /// The warnings that the other members reported in the latest poll.
     peer_warnings: Mutex<BTreeMap<NodeId, Vec<Warning>>>,
     pub(crate) history: LoadHistory,
     sentinels: Sentinels,
-    tls_check: tokio::sync::Mutex<TlsCheck>,
+    tls_check: TlsCheck,
 }
 
 impl Monitor {
@@ -70,12 +74,13 @@ impl Monitor {
             log_size,
             level_max,
             recent,
+            last_known: Mutex::default(),
             stall: Mutex::default(),
             failed_connections: Mutex::default(),
             peer_warnings: Mutex::default(),
             history: LoadHistory::default(),
             sentinels: Sentinels::default(),
-            tls_check: tokio::sync::Mutex::default(),
+            tls_check: TlsCheck::default(),
         }
     }
 

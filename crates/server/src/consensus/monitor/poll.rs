@@ -12,6 +12,7 @@ use tracing::{Level, debug};
 
 use super::Monitor;
 use super::divergence::DivergenceError;
+use super::member_list::MemberList;
 use crate::consensus::latency::Sample;
 use crate::consensus::peer::messages::ClusterView;
 use crate::types::NodeId;
@@ -31,6 +32,7 @@ impl Monitor {
             sleep(INTERVAL).await;
             let (view, samples) = self.measure_members().await;
             self.record_latency(&samples);
+            self.last_known().record_poll(&view);
             let statuses = view.members.values().flat_map(|member| &member.status);
             self.history.record(statuses.map(|status| status.load));
             let polled = view.members.iter();
@@ -79,9 +81,10 @@ impl Monitor {
         // Only the leader knows each voter's lag, so no other node logs that one is catching up.
         let mut view = polled.clone();
         self.add_progress(&mut view);
+        let list = MemberList::of(&view);
         let mut current = Availability::new();
         for (id, member) in view.members.iter().filter(|(_, member)| member.votes) {
-            let failure = view.failure(*id);
+            let failure = list.failure(*id);
             current.insert(*id, failure);
             if logged.get(id) == Some(&failure) {
                 continue;

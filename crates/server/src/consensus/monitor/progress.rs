@@ -34,9 +34,8 @@ pub(crate) struct PeerProgress {
     pub(crate) lag: u64,
     /// Whether the member is a voter.
     pub(crate) is_voter: bool,
-    /// Whether the member responded within the maximum election timeout and neither its disk nor
-    /// its replication is stalled.
-    pub(crate) is_responsive: bool,
+    /// Whether the member has acknowledged a heartbeat within the maximum election timeout.
+    pub(crate) acknowledges_heartbeats: bool,
 }
 
 impl Monitor {
@@ -50,14 +49,12 @@ impl Monitor {
 
     /// Returns this node's Raft progress.
     pub(crate) fn progress(&self) -> Progress {
-        let stalled_disks = self.handle.replication_watch().stalled_disks();
-        let stalled = &self.handle.replication().stalled | &stalled_disks;
         let is_replaced = self.handle.later_leader().is_some();
         let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let last = metrics.last_log_index.unwrap_or(0);
-        let is_responsive = |id: &NodeId| {
+        let acknowledges = |id: &NodeId| {
             let last_ack = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
             Some(last_ack.elapsed() < self.handle.timing().election_max())
         };
@@ -72,7 +69,7 @@ impl Monitor {
             let peer = PeerProgress {
                 lag: last.saturating_sub(matched(&id).unwrap_or(0)),
                 is_voter: members.voter_ids().any(|voter| voter == id),
-                is_responsive: is_responsive(&id).unwrap_or(false) && !stalled.contains(&id),
+                acknowledges_heartbeats: acknowledges(&id).unwrap_or(false),
             };
             (id, peer)
         });

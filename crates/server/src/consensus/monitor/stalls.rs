@@ -95,7 +95,9 @@ impl Monitor {
             Leader::Local(_) => Some(self.leader_report()),
             Leader::Remote(id, member) => {
                 let status = polled.members.get(&id)?.status.as_ref()?;
-                self.report_of(id, &member, status, deadline).await
+                let report = self.report_of(id, &member, status, deadline).await?;
+                self.last_known().record_report(id, report.clone());
+                Some(report)
             }
             Leader::Unknown => None,
         }

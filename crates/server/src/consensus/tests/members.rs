@@ -6,7 +6,9 @@ use super::stored::{cluster, sequence, stored_leader};
 use super::*;
 use crate::consensus::forward::call_leader;
 use crate::consensus::peer::messages::LeaderReply;
-use crate::consensus::{MemberChange, MemberChangeOutcome, MemberError, MemberRefusal, Retention};
+use crate::consensus::{
+    MemberChange, MemberChangeOutcome, MemberError, MemberList, MemberRefusal, Retention,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_rejects_only_automatic_promotions_while_a_voter_is_down() {
@@ -58,7 +60,7 @@ async fn voter_without_an_acknowledgment_is_unavailable() {
     nodes[0].consensus.raft().initialize(members).await.unwrap();
     sequence(&nodes, "p").await;
     let monitor = &stored_leader(&nodes).await.consensus.monitor;
-    let voters = async || monitor.collect_status(deadline()).await.voters();
+    let voters = async || MemberList::of(&monitor.collect_status(deadline()).await).voters();
 
     wait_until_async(async || voters().await.reachable() == 3).await;
     let failed: Vec<_> = voters().await.failed().collect();

@@ -17,11 +17,11 @@ use crate::consensus::peer::append::{Append, AppendReply};
 use crate::consensus::peer::messages::{
     CachedLease, CachedReplies, CachedReply, Call, Connectivity, DurablePosition, ForwardReply,
     Hello, HelloReply, LeaderReport, LeaderTransferRefusal, LeaderTransferReply, LevelRefusal,
-    LevelReply, MemberReply, PROTOCOL_VERSION, PeerHello, PeerIdentity, PeerRefusal,
+    LevelReply, MemberReply, MemberView, PROTOCOL_VERSION, PeerHello, PeerIdentity, PeerRefusal,
     PositionsReply, Probe, ProbeReply, Purpose, Reply, ValueUse,
 };
 use crate::consensus::peer::snapshot_transfer::{SnapshotHeader, SnapshotReply};
-use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, MemberRefusal, MemberView};
+use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, MemberRefusal};
 use crate::table::{
     Batch, BatchHash, BatchResult, Changes, Command, EntryId, FeatureLevel, Grant, GrantPart,
     ImportOutcome, KeyedReply, Origin, Outcome, Refusal as TableRefusal, Reservation, SessionId,

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_common::health::{Failure, Lag, Voters};
 use serde::{Deserialize, Serialize};
 
 use crate::formats::LogIdFormat;
@@ -88,42 +87,9 @@ pub(crate) struct ClusterView {
 }
 
 impl ClusterView {
-    /// Returns the reason why a node is unavailable, or `None` if it is available.
-    pub(crate) fn failure(&self, id: NodeId) -> Option<Failure> {
-        let Some(member) = self.members.get(&id) else {
-            return Some(Failure::Unreachable);
-        };
-        let leader = self.leader.and_then(|leader| self.members.get(&leader));
-        let lag = leader.map_or(Lag::Unmeasured, |leader| {
-            if self.report.stalled.contains(&id) {
-                return Lag::Stalled;
-            }
-            if self.report.lagging.contains(&id) {
-                return Lag::Overdue;
-            }
-            let retained = leader.status.as_ref().map(|status| status.log.entries);
-            Lag::behind_leader(member.lag(), retained)
-        });
-        Failure::of(member.status.as_ref().map(|it| it.disk.into()), lag)
-    }
-
-    /// Returns the current voters.
-    pub(crate) fn voters(&self) -> Voters {
-        let voters = self.members.iter().filter(|(_, member)| member.votes);
-        self.as_voters(voters.map(|(id, _)| *id))
-    }
-
-    /// Returns the voters of a membership in which exactly these nodes vote.
-    pub(crate) fn as_voters(&self, ids: impl Iterator<Item = NodeId>) -> Voters {
-        let voters: Voters = ids.map(|id| (id.get(), self.failure(id))).collect();
-        let failed = self.report.failed_connections.iter();
-        let failed = failed.flat_map(|(to, from)| from.iter().map(|from| (from.get(), to.get())));
-        voters.with_connections(self.leader.map(NodeId::get), failed)
-    }
-
-    /// Returns a voter that is unavailable, if there is one.
-    pub(crate) fn unavailable_voter(&self) -> Option<NodeId> {
-        self.voters().failed().next().map(|(id, _)| id.into())
+    /// Returns whether the leader has reported this view. A follower's own view can also name it.
+    pub(crate) fn is_from_leader(&self) -> bool {
+        self.members.values().any(|it| it.leader_last.is_some())
     }
 }
 
@@ -134,7 +100,8 @@ pub(crate) struct MemberView {
     pub(crate) member: Member,
     /// Whether the member is a voter.
     pub(crate) votes: bool,
-    /// Whether the member replied to the leader's status query, or `None` without a leader.
+    /// Whether the member replied to the status query. `None` if it was not queried, or if its reply
+    /// is late and `status` is the last known one.
     pub(crate) reachable: Option<bool>,
     /// The last index known to be durable on the member.
     pub(crate) matched: Option<u64>,

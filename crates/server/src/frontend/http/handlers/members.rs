@@ -10,7 +10,7 @@ use highwater_common::wire::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, MemberChangedBody, MembersBody, ReplaceBody,
 };
 
-use super::cluster::{StatusOptions, describe};
+use super::cluster::StatusOptions;
 use super::restore::FormationOptions;
 use crate::config::AddressFault;
 use crate::frontend::http::Api;
@@ -42,7 +42,7 @@ pub(crate) async fn list(
     Options(options): Options<StatusOptions>,
 ) -> Result<Json<MembersBody>, ApiError> {
     let context = api.context(options.timeout)?;
-    let members = describe(api.handle().members(context).await?).members;
+    let members = api.handle().cluster_status(context).await?.cluster.members;
     Ok(Json(MembersBody { members }))
 }
 

@@ -1,10 +1,9 @@
-//! The pending state of a restored cluster, `POST /v1/cluster/force-quorum` and
-//! `POST /v1/cluster/finish-restore`.
+//! `POST /v1/cluster/force-quorum` and `POST /v1/cluster/finish-restore`.
 
 use std::sync::Arc;
 
 use axum::Json;
-use highwater_common::wire::{FinishedRestoreBody, ForcedQuorumBody, RestoreBody};
+use highwater_common::wire::{FinishedRestoreBody, ForcedQuorumBody};
 use serde::Deserialize;
 
 use super::cluster::StatusOptions;
@@ -12,31 +11,10 @@ use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{NoBody, Timeout, WriteOptions, WriteRequest};
 use crate::service::Service;
-use crate::table::{RestoreSteps, Skip};
 
 /// Maximum number of names listed in a response. Further ones are only counted.
 /// Test: `floor_of_an_unknown_name_is_reported_and_applies_when_the_name_is_created`.
 const LISTED_FLOORS_MAX: usize = 100;
-
-/// Describes the steps without naming any sequence, because every token may read the cluster
-/// status.
-pub(super) fn describe(steps: &RestoreSteps) -> Option<RestoreBody> {
-    let mut distance = 0_u64;
-    let mut advance_percent = 0_u64;
-    for step in steps.pending() {
-        match step.skip {
-            Skip::Distance(more) => distance = distance.saturating_add(more),
-            // Each share is taken from the ids that the previous one left.
-            Skip::Percent => advance_percent += (100 - advance_percent) * Skip::PERCENT / 100,
-        }
-    }
-    (!steps.is_empty()).then(|| RestoreBody {
-        pending: !steps.pending().is_empty(),
-        advance_by: distance.into(),
-        advance_percent,
-        unused_floors: steps.names().len() as u64,
-    })
-}
 
 /// The options of a request that a restored cluster accepts while it waits for its hosts.
 #[derive(Debug, Deserialize)]

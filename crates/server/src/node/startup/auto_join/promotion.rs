@@ -15,7 +15,8 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::{
-    Capability, ClusterView, Consensus, LogThrottle, MemberChange, MemberError, MemberRefusal,
+    Capability, ClusterView, Consensus, LogThrottle, MemberChange, MemberError, MemberList,
+    MemberRefusal,
 };
 use crate::node::startup::join::{Joiner, REQUEST_TIMEOUT, RETRY_INTERVAL};
 use crate::service::NotReady;
@@ -192,7 +193,7 @@ impl Promotion {
             .monitor
             .cluster(Instant::now() + REQUEST_TIMEOUT);
         match view.await {
-            Ok(view) if view.leader.is_some() => Ok(view),
+            Ok(view) if view.is_from_leader() => Ok(view),
             Ok(_) => Err(Obstacle::Transient(
                 "no leader has reported on the members".to_owned(),
             )),
@@ -204,7 +205,7 @@ impl Promotion {
 /// Returns the request that promotes `node`. The leader checks the voters again while it holds the
 /// membership lock, unless a voter runs an older release.
 fn promotion(node: NodeId, view: &ClusterView) -> Result<MemberChange, Obstacle> {
-    if let Some(voter) = view.unavailable_voter() {
+    if let Some(voter) = MemberList::of(view).unavailable_voter() {
         return Err(Obstacle::VoterUnavailable { voter, node });
     }
     // Any voter may be the leader when the request arrives.

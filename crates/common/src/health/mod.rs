@@ -6,7 +6,13 @@
 //! with the leader. A response alone is not enough, because a node can reply to heartbeats while no
 //! entry reaches its disk. A voter with a full disk is available: it stops proposing writes, but
 //! still replicates them.
+//!
+//! A voter whose status reply is *late* has shown no fault, but has not confirmed its state either.
+//! A report counts it as available. A decision that relies on the voter does not.
 
+mod verdict;
+
+pub use self::verdict::{judge, quorum_loss};
 use crate::wire::{
     ClusterStatusBody, MemberBody, MemberDisk, MemberRole, PeerConnectionFailureBody,
 };
@@ -59,6 +65,8 @@ pub enum Failure {
     StalledReplication,
     /// A commit that needs the member would have to wait for earlier entries.
     CatchingUp,
+    /// The member is in contact, but its status reply has not arrived in time.
+    Late,
 }
 
 impl Failure {
@@ -85,6 +93,7 @@ impl Failure {
             Self::StalledDisk => "has a stalled disk",
             Self::StalledReplication => "has stopped acknowledging log entries",
             Self::CatchingUp => "is catching up",
+            Self::Late => "has not reported its status in time",
         }
     }
 }
@@ -94,9 +103,12 @@ impl Failure {
 pub struct Members<'a> {
     /// All members, including learners.
     pub list: &'a [MemberBody],
-    stalled: &'a [u64],
-    lagging: &'a [u64],
-    failed_connections: &'a [PeerConnectionFailureBody],
+    /// The ids of the members that have stopped acknowledging entries.
+    pub stalled: &'a [u64],
+    /// The ids of the members that lack an entry which has waited for seconds.
+    pub lagging: &'a [u64],
+    /// The running members to which others cannot connect.
+    pub failed_connections: &'a [PeerConnectionFailureBody],
 }
 
 impl<'a> Members<'a> {
@@ -126,19 +138,38 @@ impl<'a> Members<'a> {
         // Without a leader, a node of release 0.1.0 reports neither field, so no failure is known.
         let has_responded = member.reachable != Some(false);
         let disk = has_responded.then(|| member.disk.unwrap_or(MemberDisk::Fit));
-        let lag = match self.leader() {
-            None => Lag::Unmeasured,
-            Some(_) if self.stalled.contains(&member.id) => Lag::Stalled,
-            Some(_) if self.lagging.contains(&member.id) => Lag::Overdue,
-            Some(leader) => Lag::behind_leader(member.lag, leader.log_entries),
+        let Some(leader) = self.leader() else {
+            return Failure::of(disk, Lag::Unmeasured);
         };
-        Failure::of(disk, lag)
+        let is_late = member.reachable.is_none();
+        let lag = if self.stalled.contains(&member.id) {
+            Lag::Stalled
+        } else if self.lagging.contains(&member.id) {
+            Lag::Overdue
+        } else if is_late && member.lag.is_none() {
+            // The late reply may be that of the leader, which measures the lag.
+            Lag::Unmeasured
+        } else {
+            Lag::behind_leader(member.lag, leader.log_entries)
+        };
+        Failure::of(disk, lag).or(is_late.then_some(Failure::Late))
+    }
+
+    /// Returns the failure of a node, or `None` if it is an available member.
+    pub fn failure_of(self, node: u64) -> Option<Failure> {
+        let member = self.list.iter().find(|member| member.id == node);
+        member.map_or(Some(Failure::Unreachable), |member| self.failure(member))
     }
 
     /// Returns the voters among these members.
     pub fn voters(self) -> Voters {
         let voters = self.list.iter().filter(|it| it.role != MemberRole::Learner);
-        let voters: Voters = voters.map(|it| (it.id, self.failure(it))).collect();
+        self.as_voters(voters.map(|voter| voter.id))
+    }
+
+    /// Returns the voters of a membership in which exactly these nodes vote.
+    pub fn as_voters(self, nodes: impl Iterator<Item = u64>) -> Voters {
+        let voters: Voters = nodes.map(|id| (id, self.failure_of(id))).collect();
         let failed = self.failed_connections.iter().flat_map(|failure| {
             let sources = failure.unreachable_from.iter();
             sources.map(|from| (*from, failure.node))
@@ -173,8 +204,7 @@ impl FromIterator<(u64, Option<Failure>)> for Voters {
 
 impl Voters {
     /// Adds the leader, and the failed connections as pairs of their source and their target.
-    #[must_use]
-    pub fn with_connections(
+    fn with_connections(
         self,
         leader: Option<u64>,
         failed: impl Iterator<Item = (u64, u64)>,
@@ -184,6 +214,15 @@ impl Voters {
             failed_connections: failed.collect(),
             ..self
         }
+    }
+
+    /// Counts the voters whose reply is late as available, as a report does.
+    #[must_use]
+    pub fn counting_late(mut self) -> Self {
+        for (_, failure) in &mut self.failures {
+            failure.take_if(|failure| *failure == Failure::Late);
+        }
+        self
     }
 
     /// Returns the number of voters.
@@ -198,7 +237,9 @@ impl Voters {
 
     /// Returns the number of voters that responded.
     pub fn reachable(&self) -> usize {
-        self.count() - self.failed_with(Failure::Unreachable).count()
+        let silent = self.failed_with(Failure::Unreachable).count();
+        let late = self.failed_with(Failure::Late).count();
+        self.count() - silent - late
     }
 
     /// Returns the ids of the available voters.
