@@ -26,6 +26,7 @@
 //! would otherwise win and fail to commit. It still campaigns as a last resort.
 //!
 //! `quorum_watch` has the leader's side: it gives way if it cannot commit.
+//! docs/internals/elections.md lists all mechanisms that choose a leader, with their precedence.
 //!
 //! Invariant: this module only starts pre-votes, rejects candidates, pauses heartbeats, and ends
 //! the period in which Raft ignores candidates. Raft is safe under any such timing, and no read
