@@ -208,11 +208,18 @@ pub(super) enum Commits {
 }
 
 impl RaftHandle {
-    /// Checks the positions whenever this node is the leader. Runs until the node stops.
+    /// Checks the positions whenever this node is the leader, and the paths to the peers whenever
+    /// its entries wait for a commit. Runs until the node stops.
     pub(super) async fn watch_replication(self: Arc<Self>) {
         let mut down = BTreeSet::new();
+        let mut applied = Standstill::default();
         loop {
             sleep(CHECK_INTERVAL).await;
+            applied = self.check_applied(applied);
+            // If lost packets are the cause, each candidate must know its paths before the election.
+            if applied.checks > 1 {
+                self.peers().request_path_checks();
+            }
             let reachability = self.peers().reachability().into_iter();
             let down_now = reachability.filter_map(|(id, is_up)| (!is_up).then_some(id));
             let was_down = mem::replace(&mut down, down_now.collect());
@@ -226,6 +233,14 @@ impl RaftHandle {
             let mut standstills = self.replication_watch().standstills();
             standstills.check(&positions, &(&receiving | &returned));
         }
+    }
+
+    /// Updates the standstill of the last entry that this node has applied.
+    fn check_applied(&self, applied: Standstill) -> Standstill {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let position = metrics.last_applied.map(|entry| entry.index());
+        applied.after_check(position, metrics.last_log_index)
     }
 
     /// Judges the members and the commits.

@@ -13,7 +13,7 @@ use turmoil::Sim;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::disks::{DiskFault, MachineDisk};
-use super::firewall;
+use super::firewall::{self, Action, Rule};
 use super::machine::{KilledHosts, Machine, PEER_PORT, name, url};
 use super::observer::{Observer, wait_ms};
 use super::processes::run_seeded;
@@ -298,6 +298,37 @@ fn silent_leader_is_replaced_when_its_lease_expires() {
         let lease = timing.election_max();
         let expected = lease - timing.heartbeat()..=lease + ELECTION_AND_GRANT;
         assert!(expected.contains(&pause), "{pause:?}");
+    });
+}
+
+/// The first candidate's idle connections to the restarted node are dead, and their pings are paused.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn idle_connections_are_reopened_together_with_the_connection_for_calls() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let leader = cluster.leader();
+        let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
+        let restarted = followers[0];
+        let candidate = followers[1];
+        // The partition loses the packets that would close the connections.
+        cluster.sim.partition(name(restarted), name(candidate));
+        cluster.board.record_stopped(restarted);
+        cluster.kill(name(restarted));
+        cluster.run_idle_ms(10);
+        cluster.sim.repair(name(restarted), name(candidate));
+        cluster.restart(name(restarted));
+        cluster.run_idle_ms(3_000);
+        firewall::block(&[Rule {
+            from: candidate,
+            to: restarted,
+            action: Action::DropNew,
+        }]);
+
+        cluster.board.record_stopped(leader);
+        cluster.kill(name(leader));
+
+        assert!(cluster.all_grant_within(&followers, ELECTION_AND_GRANT * 2));
     });
 }
 

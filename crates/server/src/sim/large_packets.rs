@@ -91,6 +91,22 @@ fn follower_with_the_longest_log_lets_a_connected_majority_go_first() {
     run_seeded(|| assert_majority_takes_over(5, 1, SMALL_MTU));
 }
 
+/// The periodic check alone would take 5 seconds to find the fault, or 30 with jumbo frames.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn node_checks_its_paths_early_while_its_entries_wait() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let leader = cluster.leader();
+        let followers = followers(&cluster, 3);
+
+        limit_packets(&[leader], &followers, SMALL_MTU);
+        propose_large_entry(&mut cluster);
+
+        assert!(cluster.all_grant_within(&followers, Duration::from_millis(4_500)));
+    });
+}
+
 #[test]
 #[ignore = "slow: run scripts/test-faults"]
 fn preferred_node_that_could_not_commit_does_not_return_at_once() {

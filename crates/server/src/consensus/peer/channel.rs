@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use super::frame::{
     Arrival, Connection, FRAME_BYTES_MAX, FrameReader, FrameTooLong, FrameWriter, IN_FLIGHT_MAX,
     Limits, PING, next_arrival, ping, tagged, untag,
 };
+use super::pings::{Activity, Pings};
 use crate::codec::{self, DecodeError};
 
 /// Maximum number of frames queued for the socket. Senders wait while the queue is full.
@@ -82,10 +83,12 @@ pub(crate) enum CloseReason {
 
 impl Channel {
     /// Creates a channel over an open connection. The channel stays open while the caller runs the
-    /// returned future, which is the connection's task.
+    /// returned future, which is the connection's task. An idle channel asks the peer to accept
+    /// this `pause` of its pings.
     pub(crate) fn open(
         connection: Connection,
         limits: Limits,
+        pause: Duration,
     ) -> (
         Arc<Self>,
         impl Future<Output = CloseReason> + Send + 'static,
@@ -93,6 +96,7 @@ impl Channel {
         let (queue, frames) = mpsc::channel(QUEUE_MAX);
         let waiters = Arc::new(Waiters {
             senders: Mutex::new(Some(BTreeMap::new())),
+            has_sent: AtomicBool::new(false),
         });
         let channel = Arc::new(Self {
             queue: queue.clone(),
@@ -103,8 +107,9 @@ impl Channel {
         let run = async move {
             let _closes = CloseOnDrop(Arc::clone(&waiters));
             let Connection { reader, writer, .. } = connection;
+            let pings = Pings::new(limits.ping, pause);
             tokio::select! {
-                reason = read(reader, &waiters, &queue, limits) => reason,
+                reason = read(reader, &waiters, &queue, pings, limits) => reason,
                 // A slow link can block a write for long. The peer replies as long as it reads.
                 reason = write(writer, frames, Duration::MAX) => reason,
             }
@@ -118,8 +123,9 @@ impl Channel {
         self.last_stream.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Queues a ping, unless the queue is full.
+    /// Queues a ping, unless the queue is full. The channel closes if the peer stays silent.
     pub(super) fn send_ping(&self, ping: Bytes) {
+        self.waiters.has_sent.store(true, Ordering::Relaxed);
         self.queue.try_send(ping).ok();
     }
 
@@ -134,6 +140,7 @@ impl Channel {
             .await
             .map_err(|_closed| SendError::Closed)?;
         let reply = self.waiters.register(id)?;
+        self.waiters.has_sent.store(true, Ordering::Relaxed);
         permit.send(frame);
         Ok(PendingReply {
             id,
@@ -148,15 +155,18 @@ async fn read(
     mut reader: FrameReader,
     waiters: &Waiters,
     queue: &mpsc::Sender<Bytes>,
+    mut pings: Pings,
     limits: Limits,
 ) -> CloseReason {
     // Count timeouts instead of reading the clock, so that a pause of this process is not charged
     // to the peer.
     let mut silence = Duration::ZERO;
     loop {
-        match next_arrival(&mut reader, limits.ping).await {
+        let activity = match next_arrival(&mut reader, limits.ping).await {
             Ok(Arrival::Frame(frame)) => {
                 silence = Duration::ZERO;
+                waiters.has_sent.store(false, Ordering::Relaxed);
+                pings.record_frame(&frame);
                 match untag(frame) {
                     Ok((PING, _)) => {}
                     Ok((id, reply)) => waiters.reply(id, reply),
@@ -164,16 +174,25 @@ async fn read(
                 }
                 continue;
             }
-            Ok(Arrival::Part) => silence = Duration::ZERO,
-            Ok(Arrival::Nothing) => silence += limits.ping,
+            Ok(Arrival::Part) => {
+                silence = Duration::ZERO;
+                queue.try_send(ping()).ok();
+                continue;
+            }
+            Ok(Arrival::Nothing) => waiters.activity(),
             Ok(Arrival::End) => return CloseReason::Closed,
             Err(error) => return error.into(),
-        }
+        };
+        // The peer has nothing to reply to during a pause.
+        let Some(next_ping) = pings.after_interval(activity) else {
+            continue;
+        };
+        silence += limits.ping;
         if limits.silence <= silence {
             return CloseReason::Silent;
         }
         // If the queue is full, it already holds frames that the peer will reply to.
-        queue.try_send(ping()).ok();
+        queue.try_send(next_ping).ok();
     }
 }
 
@@ -245,9 +264,21 @@ impl Drop for PendingReply {
 #[derive(Debug)]
 struct Waiters {
     senders: Mutex<Option<BTreeMap<u64, oneshot::Sender<Bytes>>>>,
+    /// Whether a frame was queued after the last one arrived. It covers a ping, and a request whose
+    /// caller has stopped waiting.
+    has_sent: AtomicBool,
 }
 
 impl Waiters {
+    fn activity(&self) -> Activity {
+        let has_callers = self.lock().as_ref().is_some_and(|all| !all.is_empty());
+        if has_callers || self.has_sent.load(Ordering::Relaxed) {
+            Activity::AwaitingReply
+        } else {
+            Activity::Idle
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Option<BTreeMap<u64, oneshot::Sender<Bytes>>>> {
         // No operation under this lock can leave the map inconsistent.
         self.senders.lock().ignore_poison()

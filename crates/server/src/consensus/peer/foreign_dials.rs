@@ -90,6 +90,7 @@ pub(crate) fn redial_time(timing: Timing, address: IpAddr) -> Duration {
 mod tests {
     use super::*;
     use crate::consensus::peer::link::Retry;
+    use crate::consensus::peer::pings::CALLS_PAUSE;
 
     #[test]
     fn redial_time_exceeds_the_longest_pause_of_a_peer() {
@@ -102,7 +103,7 @@ mod tests {
 
                 assert!(pause < redial_time(timing, loopback));
                 assert!(pause + peer.connect < redial_time(timing, remote));
-                assert!(peer.silence < redial_time(timing, remote));
+                assert!(CALLS_PAUSE + peer.silence < redial_time(timing, remote));
             }
         }
         let defaults = [loopback, remote].map(|ip| redial_time(Timing::default(), ip).as_millis());

@@ -13,6 +13,7 @@ use serde::Serialize;
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
+use super::pings::requested_pause;
 use crate::codec;
 use crate::config::Timing;
 use crate::host::{ReadStream, Socket, WriteStream};
@@ -46,9 +47,9 @@ pub(crate) struct Limits {
     /// Timeout for authentication and the handshake, which take up to 4 round trips. With TLS, it
     /// grows from this value.
     pub(crate) handshake: Duration,
-    /// Idle time after which the peer is pinged.
+    /// Idle time after which the peer is pinged, unless it has accepted a pause (see `pings`).
     pub(crate) ping: Duration,
-    /// Idle time after which the connection is closed.
+    /// Idle time after which the connection is closed. A pause does not count.
     pub(crate) silence: Duration,
     /// Age from which a lost connection is reopened without a delay.
     pub(crate) established: Duration,
@@ -159,22 +160,45 @@ pub(super) async fn next_arrival(
     })
 }
 
-/// Waits for the next frame from the node that opened the connection. Fails if the connection
-/// closes or stays idle for `silence`. This function is cancel safe.
-///
-/// A part of a frame is returned as a ping. The sender's own pings are queued behind that frame, so
-/// it needs the reply to know that the connection works.
-pub(crate) async fn next_request(reader: &mut FrameReader, silence: Duration) -> io::Result<Bytes> {
-    const WAITS: u32 = 3;
-    for _ in 0..WAITS {
-        match next_arrival(reader, silence / WAITS).await? {
-            Arrival::Frame(frame) => return Ok(frame),
-            Arrival::Part => return Ok(ping()),
-            Arrival::Nothing => {}
-            Arrival::End => return Err(io::ErrorKind::UnexpectedEof.into()),
+/// The reading half of a connection that the peer has opened.
+#[derive(Debug)]
+pub(crate) struct RequestReader {
+    frames: FrameReader,
+    silence: Duration,
+    /// The pause of pings that the peer has requested.
+    pause: Duration,
+}
+
+impl RequestReader {
+    pub(crate) fn new(frames: FrameReader, silence: Duration) -> Self {
+        Self {
+            frames,
+            silence,
+            pause: Duration::ZERO,
         }
     }
-    Err(io::ErrorKind::TimedOut.into())
+
+    /// Waits for the next frame. Fails if the connection closes, or stays idle for the peer's pause
+    /// and the silence timeout. This function is cancel safe.
+    ///
+    /// A part of a frame is returned as a ping. The sender's own pings are queued behind that frame,
+    /// so it needs the reply to know that the connection works.
+    pub(crate) async fn next(&mut self) -> io::Result<Bytes> {
+        let mut left = self.pause + self.silence;
+        while !left.is_zero() {
+            let wait = left.min(self.silence / 3);
+            match next_arrival(&mut self.frames, wait).await? {
+                Arrival::Frame(frame) => {
+                    self.pause = requested_pause(&frame).unwrap_or(self.pause);
+                    return Ok(frame);
+                }
+                Arrival::Part => return Ok(ping()),
+                Arrival::Nothing => left -= wait,
+                Arrival::End => return Err(io::ErrorKind::UnexpectedEof.into()),
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
+    }
 }
 
 fn frame_codec(bytes_max: usize) -> LengthDelimitedCodec {

@@ -2,6 +2,8 @@
 //! callers do not wait for a peer that is down.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,11 +21,12 @@ use super::channel::Channel;
 use super::comparison::Comparer;
 use super::crashes::CrashDetector;
 use super::dial;
-use super::frame::{Connection, Limits};
+use super::frame::{Connection, Limits, ping};
 use super::handshake::{self, HandshakeError};
 use super::messages::{BootInfo, PeerHello, PeerRefusal, Purpose};
 use super::occupant::Occupant;
 use super::path_check::PathCheck;
+use super::pings::{CALLS_PAUSE, STANDBY_PAUSE};
 use super::rejection::Rejections;
 use super::rollback_guard::RollbackGuard;
 #[cfg(test)]
@@ -103,6 +106,8 @@ struct Target {
     redial: Notify,
     /// The number of consecutive attempts that completed the handshake and failed the path check.
     failed_path_checks: AtomicU32,
+    /// Shortens the wait for the next path check.
+    path_check_request: Notify,
 }
 
 impl Target {
@@ -252,6 +257,11 @@ impl Link {
         self.target.failed_path_checks.load(Ordering::Relaxed) >= FAILED_PATH_CHECKS
     }
 
+    /// Makes a link that checks its path do so soon.
+    pub(super) fn request_path_check(&self) {
+        self.target.path_check_request.notify_one();
+    }
+
     /// Returns the time for which every attempt has failed, or `None` unless the last one did.
     pub(super) fn down_for(&self) -> Option<Duration> {
         Some(self.state.borrow().down_since()?.elapsed())
@@ -306,7 +316,7 @@ impl Reconnector {
                     self.target.occupant().connected_at = None;
                     #[cfg(test)]
                     if Bug::LinkNotReopened.is_injected() {
-                        std::future::pending::<()>().await;
+                        pending::<()>().await;
                     }
                     down
                 }
@@ -510,15 +520,28 @@ impl Reconnector {
         }
         self.reported = None;
         let opened = Instant::now();
-        let (channel, run) = Channel::open(connection, self.limits);
+        let pause = if self.is_for_calls() {
+            CALLS_PAUSE
+        } else {
+            STANDBY_PAUSE
+        };
+        let (channel, run) = Channel::open(connection, self.limits, pause);
         self.state.send_replace(State::Up(Arc::clone(&channel)));
-        let ended = match path_check {
-            Some(check) => tokio::select! {
-                biased;
-                ended = run => ended,
-                never = check.repeat(&channel) => match never {},
-            },
-            None => run.await,
+        let path_checks = async {
+            match path_check {
+                Some(check) => {
+                    check
+                        .repeat(&channel, &self.target.path_check_request)
+                        .await
+                }
+                None => pending().await,
+            }
+        };
+        let ended = tokio::select! {
+            biased;
+            ended = run => ended,
+            never = path_checks => match never {},
+            never = self.ping_when_calls_link_changes(&channel) => match never {},
         };
         let is_flap = opened.elapsed() < self.limits.silence;
         self.flaps = if is_flap {
@@ -534,6 +557,18 @@ impl Reconnector {
         }
         self.retry = Retry::for_link(self.limits);
         None
+    }
+
+    /// Pings the peer whenever the link for calls fails or reconnects. The cause has probably broken
+    /// this connection too, which a pause would hide until a new leader needs it.
+    async fn ping_when_calls_link_changes(&self, channel: &Channel) -> Infallible {
+        if let Some(mut calls) = self.calls.clone() {
+            calls.mark_unchanged();
+            while calls.changed().await.is_ok() {
+                channel.send_ping(ping());
+            }
+        }
+        pending().await
     }
 
     /// Records a refusal, and logs the failure if it differs from the previous one. Returns its

@@ -3,7 +3,8 @@
 //! - Wire format: `frame` and `messages`. A connection starts with a `handshake`, a `probe` or a
 //!   `comparison`.
 //! - Outbound: `pool` keeps the `peer_links` of each peer. Each `link` reconnects its `channel`,
-//!   and one of them runs the `path_check`. `raft_network` adapts them to openraft.
+//!   and one of them runs the `path_check`. `pings` keeps them open while they are idle.
+//!   `raft_network` adapts them to openraft.
 //!   `occupant` records which process a link found at its address.
 //!   `latest_members` keeps the pool from dialing replaced addresses. `rejection` decides whether a
 //!   peer's rejection makes this process exit. `dial` opens each TCP connection.
@@ -39,6 +40,7 @@ pub(super) mod messages;
 pub(super) mod occupant;
 mod path_check;
 mod peer_links;
+pub(super) mod pings;
 pub(super) mod pool;
 pub(super) mod probe;
 pub(super) mod raft_network;

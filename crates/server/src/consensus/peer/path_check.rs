@@ -6,19 +6,26 @@
 //!
 //! The check has a connection of its own, so that a lost packet blocks no other message. A cluster
 //! whose entries are all small therefore keeps granting.
+//!
+//! Only a test reveals the fault while no large entry is sent, so the check repeats at a fixed cost
+//! in bytes. A node whose entries wait for a commit requests it sooner.
 
 use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::channel::Channel;
 use super::frame::{Connection, padded_ping};
 
-/// The pause between checks. Each costs one packet in each direction, which a slow link can spare.
-const INTERVAL: Duration = Duration::from_secs(2);
+/// The shortest time between checks.
+const INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// The traffic of the checks without a request, in each direction. They run about every 5 s
+/// on Ethernet, and every 30 s with jumbo frames.
+const BYTES_PER_SECOND: u32 = 300;
 
 /// The check of one connection.
 #[derive(Debug)]
@@ -52,10 +59,62 @@ impl PathCheck {
     }
 
     /// Repeats the check. A lost packet blocks the channel, which then closes for its silence.
-    pub(super) async fn repeat(&self, channel: &Channel) -> Infallible {
+    pub(super) async fn repeat(&self, channel: &Channel, request: &Notify) -> Infallible {
+        let bytes = u32::try_from(self.ping.len()).unwrap_or(u32::MAX);
+        let interval = Duration::from_secs(1) * bytes / BYTES_PER_SECOND;
         loop {
-            sleep(INTERVAL).await;
+            sleep(INTERVAL_MIN).await;
+            // Check after either a request or the timeout.
+            drop(timeout(interval.saturating_sub(INTERVAL_MIN), request.notified()).await);
             channel.send_ping(self.ping.clone());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{duplex, split};
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::config::Timing;
+    use crate::consensus::peer::frame::{FRAME_BYTES_MAX, Limits};
+    use crate::host::Socket;
+
+    #[tokio::test(start_paused = true)]
+    async fn check_repeats_at_a_fixed_cost_unless_it_is_requested() {
+        let cases = [
+            (1_448, false, 4),
+            (8_948, false, 29),
+            (500, false, 2),
+            (1_448, true, 2),
+            (8_948, true, 2),
+        ];
+        for (segment_bytes, is_requested, seconds) in cases {
+            let address = ([127, 0, 0, 1], 1).into();
+            let connect = |end| Connection::new(Socket::new(split(end), address), FRAME_BYTES_MAX);
+            let (client, server) = duplex(FRAME_BYTES_MAX);
+            let mut server = connect(server);
+            let limits = Limits {
+                ping: Duration::from_secs(60),
+                ..Timing::default().into()
+            };
+            let (channel, run) = Channel::open(connect(client), limits, Duration::ZERO);
+            let check = PathCheck::new(segment_bytes);
+            let request = Notify::new();
+            if is_requested {
+                request.notify_one();
+            }
+            let since = Instant::now();
+
+            let ping = tokio::select! {
+                ping = server.receive() => ping.unwrap(),
+                reason = run => panic!("{reason}"),
+                never = check.repeat(&channel, &request) => match never {},
+            };
+
+            assert_eq!(ping.len(), segment_bytes);
+            assert_eq!(since.elapsed().as_secs(), seconds);
         }
     }
 }

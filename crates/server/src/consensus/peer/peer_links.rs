@@ -52,6 +52,11 @@ impl PeerLinks {
         self.heartbeats.is_up() == Some(true) && self.path_check.has_failed_path_check()
     }
 
+    /// Makes the next path check run soon.
+    pub(super) fn request_path_check(&self) {
+        self.path_check.request_path_check();
+    }
+
     /// Returns whether the peer has accepted a snapshot transfer that has not ended.
     pub(super) fn is_sending_snapshot(&self) -> bool {
         Arc::strong_count(&self.snapshot_transfers) > 1

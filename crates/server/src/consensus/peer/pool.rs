@@ -257,6 +257,13 @@ impl Peers {
         self.select(PeerLinks::lose_large_packets)
     }
 
+    /// Makes the next path check to each peer run soon.
+    pub(crate) fn request_path_checks(&self) {
+        for (_, links) in self.links().values() {
+            links.request_path_check();
+        }
+    }
+
     /// Returns the peers that are receiving a snapshot from this node.
     pub(crate) fn receiving_snapshot(&self) -> BTreeSet<NodeId> {
         self.select(PeerLinks::is_sending_snapshot)

@@ -18,11 +18,11 @@ use tokio::time::{Instant, timeout};
 
 use super::channel::write;
 use super::frame::{
-    Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, next_request, ping,
-    tagged, untag,
+    Connection, FRAME_BYTES_MAX, IN_FLIGHT_MAX, Limits, PING, RequestReader, ping, tagged, untag,
 };
 use super::handler::{ForwardedBatch, PeerService};
 use super::messages::{Call, ForwardReply, PeerIdentity, ReadIndexReply, Reply};
+use super::pings::accept_pause;
 use crate::telemetry::trace::Span;
 use crate::types::NodeId;
 use crate::{codec, host};
@@ -45,7 +45,8 @@ pub(super) async fn serve<S: PeerService>(
 ) -> io::Result<()> {
     let Connection { reader, writer, .. } = connection;
     let (replies, queued) = mpsc::channel(QUEUE_MAX);
-    let served = frames(reader, limits.silence).try_for_each_concurrent(SERVED_MAX, |frame| {
+    let reader = RequestReader::new(reader, limits.silence);
+    let served = frames(reader).try_for_each_concurrent(SERVED_MAX, |frame| {
         let service = &service;
         let replies = &replies;
         async move {
@@ -60,11 +61,11 @@ pub(super) async fn serve<S: PeerService>(
     }
 }
 
-/// Yields the frames of a connection. Yields an error if it closes or stays idle for `silence`, so
+/// Yields the frames of a connection. Yields an error if it closes or stays idle for too long, so
 /// that the calls in progress are cancelled.
-fn frames(reader: FrameReader, silence: Duration) -> impl Stream<Item = io::Result<Bytes>> {
-    unfold(reader, move |mut reader| async move {
-        let frame = next_request(&mut reader, silence).await;
+fn frames(reader: RequestReader) -> impl Stream<Item = io::Result<Bytes>> {
+    unfold(reader, |mut reader| async move {
+        let frame = reader.next().await;
         Some((frame, reader))
     })
 }
@@ -74,6 +75,9 @@ async fn handle_frame<S: PeerService>(
     from: PeerIdentity,
     frame: Bytes,
 ) -> io::Result<Bytes> {
+    if let Some(acceptance) = accept_pause(&frame) {
+        return Ok(acceptance);
+    }
     let (id, body) = untag(frame)?;
     if id == PING {
         return Ok(ping());

@@ -1,14 +1,16 @@
-//! The links that stay open to each peer, their path check, and large frames on a slow link.
+//! The links that stay open to each peer, their pings and path check, and large frames on a slow link.
 
 use bytes::Bytes;
+use futures::SinkExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 use tokio::time::sleep;
 
 use super::*;
 use crate::consensus::peer::channel::Channel;
 use crate::consensus::peer::frame::{
-    FRAME_BYTES_MAX, PING, PING_BYTES_MAX, next_request, padded_ping, ping, tagged, untag,
+    FRAME_BYTES_MAX, PING, PING_BYTES_MAX, RequestReader, padded_ping, ping, tagged, untag,
 };
+use crate::consensus::peer::pings::{CALLS_PAUSE, PauseMessage, STANDBY_PAUSE, accept_pause};
 use crate::host::Socket;
 
 #[tokio::test]
@@ -55,17 +57,18 @@ async fn large_frames_on_a_slow_link_do_not_close_the_connection() {
     let tasks = Tasks::default();
     let limits = Limits::from(Timing::default());
     let (client, mut server) = slow_connection(&tasks);
-    let (channel, run) = Channel::open(client, limits);
+    let (channel, run) = Channel::open(client, limits, CALLS_PAUSE);
     tasks.spawn(async move { drop(run.await) });
     let large = vec![7_u8; 50_000];
     let echo = large.clone();
     tasks.spawn(async move {
-        while let Ok(frame) = next_request(&mut server.reader, limits.silence).await {
+        let mut requests = RequestReader::new(server.reader, limits.silence);
+        while let Ok(frame) = requests.next().await {
             let reply = match untag(frame).unwrap() {
                 (PING, _) => ping(),
                 (id, _) => tagged(id, &echo).unwrap(),
             };
-            server.send(reply).await.ok();
+            server.writer.send(reply).await.ok();
         }
     });
 
@@ -73,4 +76,124 @@ async fn large_frames_on_a_slow_link_do_not_close_the_connection() {
     let reply = tokio::time::timeout(Duration::from_secs(60), pending.receive::<Vec<u8>>());
 
     assert_eq!(reply.await.unwrap().unwrap(), large);
+}
+
+#[tokio::test]
+async fn pause_is_accepted_for_calls_and_appends() {
+    let node = Node::start().await;
+    for purpose in [Purpose::Calls, Purpose::Append] {
+        let hello = (Caller::new().peers).hello(id(NODE), &node.member(), purpose);
+        let dialed = handshake::dial(&PeerAuth::default(), &node.address.into(), hello).await;
+        let mut connection = dialed.unwrap();
+
+        let request = PauseMessage::Request { millis: 5_000 };
+        connection.send(request.to_frame()).await.unwrap();
+
+        let reply = with_timeout(connection.receive()).await.unwrap();
+        assert_eq!(PauseMessage::parse(&reply), Some(PauseMessage::Accepted));
+    }
+}
+
+/// The release at the end that accepts a connection.
+#[derive(Debug, Clone, Copy)]
+enum Release {
+    /// It replies to every ping without its content.
+    V0_8,
+    /// It echoes a ping on a connection for appends.
+    V0_9,
+    Current,
+}
+
+/// Replies to pings until the connection fails, and counts them.
+async fn serve_pings(connection: Connection, release: Release, count: &mut u32) {
+    let Connection {
+        reader, mut writer, ..
+    } = connection;
+    let silence = Limits::from(Timing::default()).silence;
+    let mut requests = RequestReader::new(reader, silence);
+    loop {
+        let since = Instant::now();
+        let frame = requests.next().await.unwrap();
+        let reply = match release {
+            Release::V0_8 => ping(),
+            Release::V0_9 => frame,
+            Release::Current => accept_pause(&frame).unwrap_or_else(ping),
+        };
+        let is_current = matches!(release, Release::Current);
+        assert!(is_current || since.elapsed() < silence / 4, "{release:?}");
+        *count += 1;
+        writer.send(reply).await.unwrap();
+    }
+}
+
+/// Returns both ends of a connection without any delay.
+fn fast_connection() -> (Connection, Connection) {
+    let (one, other) = duplex(1_000);
+    let address = SocketAddr::from(([127, 0, 0, 1], 1));
+    let connection = |end| Connection::new(Socket::new(split(end), address), FRAME_BYTES_MAX);
+    (connection(one), connection(other))
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_connection_stays_open_and_pauses_its_pings_only_if_the_peer_accepts() {
+    let cases = [
+        (Release::V0_8, CALLS_PAUSE, 119),
+        (Release::V0_8, STANDBY_PAUSE, 119),
+        (Release::V0_9, STANDBY_PAUSE, 119),
+        (Release::Current, CALLS_PAUSE, 40),
+        (Release::Current, STANDBY_PAUSE, 4),
+    ];
+    for (release, pause, pings_in_20_seconds) in cases {
+        let (client, server) = fast_connection();
+        let (_channel, run) = Channel::open(client, Timing::default().into(), pause);
+        let mut count = 0;
+
+        tokio::select! {
+            reason = run => panic!("{release:?}: {reason}"),
+            () = serve_pings(server, release, &mut count) => {}
+            () = sleep(Duration::from_secs(20)) => {}
+        }
+
+        assert_eq!(count, pings_in_20_seconds, "{release:?}, {pause:?}");
+    }
+}
+
+/// The peer accepts the pause and then falls silent.
+#[tokio::test(start_paused = true)]
+async fn pause_delays_the_silence_timeout_only_while_nothing_is_sent() {
+    let limits = Limits::from(Timing::default());
+    for (request, timeout_seconds) in [(None, 5), (Some(Call::Status), 1)] {
+        let (client, mut server) = fast_connection();
+        let (channel, run) = Channel::open(client, limits, STANDBY_PAUSE);
+        let run = tokio::spawn(run);
+        let acceptance = accept_pause(&server.receive().await.unwrap());
+        server.send(acceptance.unwrap()).await.unwrap();
+        sleep(Duration::from_millis(1)).await;
+        let since = Instant::now();
+
+        if let Some(request) = request {
+            // The caller stops waiting, as that of a heartbeat does.
+            drop(channel.send(&request).await.unwrap());
+        }
+        run.await.unwrap();
+
+        assert_eq!(since.elapsed().as_secs(), timeout_seconds);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn receiver_closes_a_connection_that_is_silent_beyond_its_pause() {
+    let pause = PauseMessage::Request { millis: 5_000 }.to_frame();
+    for (frame, timeout_seconds) in [(ping(), 1), (padded_ping(14), 1), (pause, 6)] {
+        let (mut client, server) = fast_connection();
+        let mut requests = RequestReader::new(server.reader, Duration::from_secs(1));
+        client.send(frame).await.unwrap();
+        requests.next().await.unwrap();
+        let since = Instant::now();
+
+        let error = requests.next().await.unwrap_err();
+
+        assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
+        assert_eq!(since.elapsed().as_secs(), timeout_seconds);
+    }
 }

@@ -20,6 +20,7 @@ use crate::consensus::peer::messages::{
     LevelReply, MemberReply, MemberView, PROTOCOL_VERSION, PeerHello, PeerIdentity, PeerRefusal,
     PositionsReply, Probe, ProbeReply, Purpose, Reply, ValueUse,
 };
+use crate::consensus::peer::pings::PauseMessage;
 use crate::consensus::peer::snapshot_transfer::{SnapshotHeader, SnapshotReply};
 use crate::consensus::{ClusterView, MemberChange, MemberChangeOutcome, MemberRefusal};
 use crate::table::{
@@ -633,6 +634,12 @@ fn connectivity_encoding_is_stable() {
         &Reply::Connectivity(connectivity),
         "12000000 01 0100000000000000 0300000000000000",
     );
+}
+
+#[test]
+fn pause_encoding_is_stable() {
+    assert_encoding(&PauseMessage::Accepted, "00000000");
+    assert_encoding(&PauseMessage::Request { millis: 5 }, "01000000 0500");
 }
 
 #[test]

@@ -34,11 +34,12 @@ pub(super) use self::sender::{StreamItem, receive};
 
 use super::channel::write;
 use super::frame::{
-    Connection, FRAME_BYTES_MAX, FrameReader, IN_FLIGHT_MAX, Limits, PING, PING_BYTES_MAX,
-    next_request, ping, tagged, untag,
+    Connection, FRAME_BYTES_MAX, IN_FLIGHT_MAX, Limits, PING, PING_BYTES_MAX, RequestReader, ping,
+    tagged, untag,
 };
 use super::handler::PeerService;
 use super::messages::PeerIdentity;
+use super::pings::accept_pause;
 use crate::codec;
 use crate::formats::{EntryFormat, LogIdFormat, MembershipFormatError, VoteFormat};
 use crate::types::{Entry, LogId, TypeConfig, Vote};
@@ -163,11 +164,10 @@ pub(super) async fn serve<S: PeerService>(
     let Connection { reader, writer, .. } = connection;
     let (replies, frames) = mpsc::channel(STREAM_IN_FLIGHT_MAX);
     let receiver = Receiver {
-        reader,
+        reader: RequestReader::new(reader, limits.silence),
         replies,
         service,
         from,
-        limits,
         raft_stream: None,
         current: 0,
         stopped: 0,
@@ -180,11 +180,10 @@ pub(super) async fn serve<S: PeerService>(
 
 /// The follower's end of an append connection.
 struct Receiver<S> {
-    reader: FrameReader,
+    reader: RequestReader,
     replies: mpsc::Sender<Bytes>,
     service: S,
     from: PeerIdentity,
-    limits: Limits,
     /// The stream into Raft. It is opened by the first request, and reopened after a rejection.
     raft_stream: Option<RaftStream>,
     /// The number of the leader's stream that was read last. Stream numbers increase.
@@ -240,7 +239,7 @@ impl<S: PeerService> Receiver<S> {
             result = result => {
                 result.map(Event::Result).ok_or_else(|| io::Error::other("raft has stopped"))
             }
-            frame = next_request(&mut self.reader, self.limits.silence), if has_capacity => {
+            frame = self.reader.next(), if has_capacity => {
                 frame.map(Event::Frame)
             }
         }
@@ -248,6 +247,9 @@ impl<S: PeerService> Receiver<S> {
 
     /// Replies to a ping, or decodes an append and passes it to Raft.
     async fn handle_frame(&mut self, frame: Bytes) -> io::Result<()> {
+        if let Some(acceptance) = accept_pause(&frame) {
+            return self.send(acceptance).await;
+        }
         let (id, body) = untag(frame.clone())?;
         if id == PING {
             // The padding lets the sender's path check cover both directions.
