@@ -21,7 +21,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::sleep;
 
 use super::handle::RaftHandle;
-use super::peer::messages::NodeStatus;
+use super::peer::messages::{Connectivity, NodeStatus};
 use crate::store::DiskState;
 use crate::types::{Leadership, NodeId};
 
@@ -152,6 +152,8 @@ enum DiskSpeed {
 pub(super) struct ReplicationWatch {
     standstills: Mutex<Standstills>,
     disks: Mutex<BTreeMap<NodeId, DiskSpeed>>,
+    /// The members to which each member could not connect in the latest poll, if it replied.
+    unreachable_from: Mutex<BTreeMap<NodeId, BTreeSet<NodeId>>>,
 }
 
 impl ReplicationWatch {
@@ -168,6 +170,12 @@ impl ReplicationWatch {
         *self.disks.lock().ignore_poison() = polled.map(|(id, it)| (id, speed(it))).collect();
     }
 
+    /// Records the connections of the members that replied to a poll.
+    pub(super) fn record_connections(&self, reports: &[(NodeId, Connectivity)]) {
+        let reports = reports.iter().map(|(id, it)| (*id, it.unreachable.clone()));
+        *self.unreachable_from.lock().ignore_poison() = reports.collect();
+    }
+
     /// Returns the members that reported a stalled disk in the latest poll.
     pub(super) fn stalled_disks(&self) -> BTreeSet<NodeId> {
         self.select_disks(|speed| speed == DiskSpeed::Stalled)
@@ -181,6 +189,54 @@ impl ReplicationWatch {
 
     fn standstills(&self) -> MutexGuard<'_, Standstills> {
         self.standstills.lock().ignore_poison()
+    }
+}
+
+/// The leader's knowledge of the other members while its commits are stalled.
+#[derive(Debug)]
+struct Evidence {
+    stalled: BTreeSet<NodeId>,
+    slow_disks: BTreeSet<NodeId>,
+    /// The members that the leader can call.
+    reachable: BTreeSet<NodeId>,
+    /// The members to which each member cannot connect, if it has reported them.
+    unreachable_from: BTreeMap<NodeId, BTreeSet<NodeId>>,
+}
+
+impl Evidence {
+    /// Returns the members that might acknowledge the entries of another leader.
+    fn members_that_may_commit(&self, now: &Positions) -> BTreeSet<NodeId> {
+        let members = now.matched.keys().copied();
+        members.filter(|id| self.may_commit(*id, now)).collect()
+    }
+
+    fn may_commit(&self, id: NodeId, now: &Positions) -> bool {
+        // A quorum that included the leader would elect it again, because its log is the longest.
+        if id == now.leadership.node_id {
+            return false;
+        }
+        // Another leader would have to wait for the same disk.
+        if self.slow_disks.contains(&id) {
+            return false;
+        }
+        // The member is catching up, and another leader would restart its snapshot.
+        if now.matched.get(&id) < Some(&now.last) && !self.stalled.contains(&id) {
+            return false;
+        }
+        !self.is_down(id)
+    }
+
+    /// Returns whether neither the leader nor any member that it reaches can connect to this member.
+    /// The leader's own connections cannot tell a crash from a partition or a firewall.
+    fn is_down(&self, id: NodeId) -> bool {
+        if self.reachable.contains(&id) {
+            return false;
+        }
+        let confirms = |witness| {
+            let report = self.unreachable_from.get(witness);
+            report.is_some_and(|unreachable| unreachable.contains(&id))
+        };
+        !self.reachable.is_empty() && self.reachable.iter().all(confirms)
     }
 }
 
@@ -200,8 +256,8 @@ pub(super) enum Commits {
     /// The log is idle, or its entries have not waited for long.
     #[default]
     Working,
-    /// Every quorum needs a voter that has a slow disk or is catching up. Another leader would have
-    /// to wait for that voter too, and would restart its snapshot.
+    /// Every quorum of the other voters needs one that is down, has a slow disk or is catching up.
+    /// Another leader would have to wait for that voter too.
     StalledForAnyLeader,
     /// The other voters may form a quorum that works.
     StalledForThisLeader,
@@ -284,13 +340,13 @@ impl RaftHandle {
             return Commits::Working;
         }
         let watch = self.replication_watch();
-        let slow_disks = watch.select_disks(|speed| speed != DiskSpeed::Normal);
-        let is_catching_up =
-            |id: &NodeId| now.matched.get(id) < Some(&now.last) && !stalled.contains(id);
-        // A quorum that included this node would elect it again, because its log is the longest.
-        let others = members().filter(|id| *id != self.node());
-        let others = others.filter(|id| !slow_disks.contains(id) && !is_catching_up(id));
-        if self.is_quorum(&others.collect()) {
+        let evidence = Evidence {
+            stalled: stalled.clone(),
+            slow_disks: watch.select_disks(|speed| speed != DiskSpeed::Normal),
+            reachable: self.peers().reachable(),
+            unreachable_from: watch.unreachable_from.lock().ignore_poison().clone(),
+        };
+        if self.is_quorum(&evidence.members_that_may_commit(now)) {
             Commits::StalledForThisLeader
         } else {
             Commits::StalledForAnyLeader
@@ -318,6 +374,7 @@ mod tests {
     use openraft::vote::RaftLeaderId as _;
 
     use super::*;
+    use crate::consensus::handle::is_quorum;
 
     const FOLLOWER: u64 = 2;
 
@@ -376,6 +433,78 @@ mod tests {
         };
 
         assert_eq!([0, 10, 11].map(is_lagging), [false, false, true]);
+    }
+
+    /// The state of a follower while the leader's commits are stalled.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    enum Follower {
+        Healthy,
+        /// It is healthy, but has not reported its connections.
+        Unreported,
+        SlowDisk,
+        CatchingUp,
+        /// It replies to calls, but the leader's entries do not reach it.
+        LosingEntries,
+        /// The other followers can connect to it, but the leader cannot.
+        Partitioned,
+        /// Its process has exited, or its machine is gone.
+        Dead,
+    }
+
+    /// Returns whether these followers might form a working quorum without their leader.
+    fn may_replace_leader(followers: &[Follower]) -> bool {
+        use Follower::*;
+        let numbered = || (2..).map(NodeId::from).zip(followers);
+        let those = |states: &[Follower]| -> BTreeSet<NodeId> {
+            let selected = numbered().filter(|(_, state)| states.contains(state));
+            selected.map(|(id, _)| id).collect()
+        };
+        let up_to_date = those(&[Healthy, Unreported]);
+        let matched = numbered().map(|(id, _)| (id, Some(7 + u64::from(up_to_date.contains(&id)))));
+        let now = Positions {
+            matched: matched.chain([(1.into(), Some(8))]).collect(),
+            ..positions(1, 7, 8)
+        };
+        let reporting = those(&[Healthy, SlowDisk, CatchingUp, LosingEntries]);
+        let evidence = Evidence {
+            stalled: those(&[SlowDisk, LosingEntries, Partitioned, Dead]),
+            slow_disks: those(&[SlowDisk]),
+            reachable: &reporting | &those(&[Unreported]),
+            unreachable_from: reporting.iter().map(|id| (*id, those(&[Dead]))).collect(),
+        };
+        let voters = now.matched.keys().copied().collect();
+        is_quorum(&evidence.members_that_may_commit(&now), &[voters])
+    }
+
+    #[test]
+    fn stalled_leader_gives_way_only_if_the_other_voters_might_commit() {
+        use Follower::*;
+        let stays: [&[Follower]; 8] = [
+            &[SlowDisk, SlowDisk],
+            &[CatchingUp, Partitioned],
+            &[SlowDisk, Dead],
+            &[LosingEntries, Dead],
+            &[SlowDisk, SlowDisk, SlowDisk, Healthy],
+            &[SlowDisk, Healthy, Dead, Dead],
+            &[CatchingUp, Healthy, Dead, Dead],
+            &[SlowDisk, Healthy, Partitioned, Dead],
+        ];
+        let gives_way: [&[Follower]; 6] = [
+            &[LosingEntries, LosingEntries],
+            &[Healthy, Partitioned],
+            &[Partitioned, Partitioned],
+            &[SlowDisk, Healthy, Partitioned, Partitioned],
+            &[LosingEntries, LosingEntries, Healthy, Dead],
+            // The follower without a report may reach the other two.
+            &[SlowDisk, Unreported, Dead, Dead],
+        ];
+
+        for followers in stays {
+            assert!(!may_replace_leader(followers), "{followers:?}");
+        }
+        for followers in gives_way {
+            assert!(may_replace_leader(followers), "{followers:?}");
+        }
     }
 
     #[test]

@@ -467,6 +467,36 @@ fn leader_survives_stalled_commits_if_no_other_majority_can_commit() {
     });
 }
 
+/// Every working quorum needs the hung follower. The silent nodes stand for machines without power.
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn leader_survives_a_hung_follower_while_two_of_five_nodes_are_down() {
+    run_seeded(|| {
+        for is_silent in [false, true] {
+            let mut cluster = Cluster::start(5, name);
+            let (term, leader) = cluster.leadership();
+            let followers: Vec<u64> = (1..=5).filter(|id| *id != leader).collect();
+            for down in &followers[2..] {
+                if is_silent {
+                    for other in (1..=5).filter(|id| id != down) {
+                        cluster.sim.partition(name(*down), name(other));
+                    }
+                }
+                cluster.board.record_stopped(*down);
+                cluster.kill(name(*down));
+            }
+
+            cluster.disk(followers[0]).inject(DiskFault::Hung);
+            cluster.run_ms(STALL_AND_ELECTION_MS);
+            cluster.disk(followers[0]).heal(DiskFault::Hung);
+
+            cluster.time_to_grants(1);
+            assert_eq!(cluster.leadership(), (term, leader));
+            assert!(!cluster.board.consensus(leader).has_given_way());
+        }
+    });
+}
+
 /// One entry can wait for two fsyncs, of which the first is too short to count as a stalled disk.
 #[test]
 #[ignore = "slow: run scripts/test-faults"]

@@ -27,7 +27,12 @@ const UNFIT_TIME: Duration = Duration::from_secs(30);
 impl RaftHandle {
     /// Returns whether this node expects that it could commit as the leader.
     pub(in crate::consensus) fn is_fit_to_lead(&self) -> bool {
-        self.reaches_quorum() && !self.last_stall().within(UNFIT_TIME)
+        self.reaches_quorum() && !self.has_given_way()
+    }
+
+    /// Returns whether this node has recently given way as a leader that could not commit.
+    pub(crate) fn has_given_way(&self) -> bool {
+        self.last_stall().within(UNFIT_TIME)
     }
 }
 
@@ -141,7 +146,7 @@ impl QuorumWatch {
         if self.stalled_checks == 1 {
             return;
         }
-        if !handle.last_stall().within(UNFIT_TIME) {
+        if !handle.has_given_way() {
             let stalled = handle.replication().stalled.into_iter().map(NodeId::get);
             tracing::warn!(
                 stalled = ?stalled.collect::<Vec<_>>(),

@@ -75,6 +75,7 @@ impl Monitor {
             Some((*id, connectivity.await?))
         });
         let reports: Vec<_> = join_all(queries).await.into_iter().flatten().collect();
+        self.handle.replication_watch().record_connections(&reports);
         let disconnected = reports.iter().filter(|(_, it)| !it.is_connected_to_quorum);
         *self.handle.disconnected() = disconnected.map(|(id, _)| *id).collect();
         let failed = reports.into_iter().flat_map(|(from, connectivity)| {
