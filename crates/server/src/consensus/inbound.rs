@@ -305,6 +305,10 @@ impl PeerService for Inbound {
         self.monitor.leader_report()
     }
 
+    fn has_given_way(&self) -> bool {
+        self.handle.has_given_way()
+    }
+
     fn leader_priority(&self) -> u32 {
         self.transfer.reported_priority()
     }

@@ -3,10 +3,14 @@
 //! All candidates are prepared concurrently, so a slow or silent one delays no other. Proposals
 //! continue until one of them has nearly caught up, which keeps the pause of grants as short as
 //! that voter's replication time.
+//!
+//! A voter that has just given way would probably fail again. As in an election, it is the last
+//! resort, unless the request names it.
 
 use std::collections::BTreeMap;
 
 use futures::StreamExt as _;
+use futures::future::join;
 use futures::stream::FuturesUnordered;
 use highwater_common::health::{Failure, Lag};
 use openraft::async_runtime::WatchReceiver as _;
@@ -15,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::LeaderTransfer;
 use super::transfer::TransferError;
-use crate::consensus::peer::messages::Capability;
+use crate::consensus::peer::messages::{Call, Capability, NodeStatus, Reply};
 use crate::store::DiskState;
 use crate::types::{LogId, Member, NodeId};
 
@@ -40,6 +44,8 @@ enum Need {
     Available,
     /// It must also be connected to a quorum.
     Connected,
+    /// It must also not have given way recently.
+    Fit,
 }
 
 /// The reason why a voter cannot lead.
@@ -48,6 +54,7 @@ pub(super) enum Obstacle {
     Unavailable(Failure),
     FullDisk,
     NotConnected,
+    GaveWay,
 }
 
 impl Obstacle {
@@ -57,6 +64,7 @@ impl Obstacle {
             Self::Unavailable(failure) => failure.text(),
             Self::FullDisk => "has a full disk",
             Self::NotConnected => "is not connected to a majority of the voters",
+            Self::GaveWay => "has recently failed to commit as the leader",
         }
     }
 
@@ -112,7 +120,8 @@ impl LeaderTransfer {
         let need = match to {
             // The named voter cannot be worse than a leader whose own path checks fail.
             Some(to) if self.shares_mtu_fault_with(to) => Need::Available,
-            _ => Need::Connected,
+            Some(_) => Need::Connected,
+            None => Need::Fit,
         };
         let (id, member, last) = self.first_prepared(&candidates, need, &pause).await?;
         Ok(Successor {
@@ -155,21 +164,31 @@ impl LeaderTransfer {
         need: Need,
         pause: &OnceCell<Pause<'a>>,
     ) -> Result<(NodeId, &'c Member, Option<LogId>), TransferError> {
+        let prepare = |id: NodeId, member: &'c Member, need: Need| async move {
+            (id, member, self.prepare(id, member, need, pause).await)
+        };
         let mut preparations = FuturesUnordered::new();
         for (id, member) in candidates {
-            preparations
-                .push(async move { (*id, member, self.prepare(*id, member, need, pause).await) });
+            preparations.push(prepare(*id, member, need));
         }
+        let mut last_resorts = Vec::new();
         let mut obstacles = BTreeMap::new();
         while let Some((peer, member, preparation)) = preparations.next().await {
             match preparation {
                 Preparation::Complete(last) => return Ok((peer, member, last)),
+                Preparation::Ineligible(obstacle @ Obstacle::GaveWay) => {
+                    tracing::debug!(%peer, reason = obstacle.text(), "voter is the last resort");
+                    last_resorts.push(prepare(peer, member, Need::Connected));
+                }
                 Preparation::Ineligible(obstacle) => {
                     tracing::debug!(%peer, reason = obstacle.text(), "voter cannot take over");
                     obstacles.insert(peer, obstacle);
                 }
                 Preparation::Lagging => tracing::debug!(%peer, "voter lags too far to take over"),
                 Preparation::Expired(error) => return Err(error),
+            }
+            if preparations.is_empty() {
+                preparations.extend(last_resorts.drain(..));
             }
         }
         if obstacles.len() < candidates.len() {
@@ -254,15 +273,50 @@ impl LeaderTransfer {
         if need == Need::Available {
             return Ok(());
         }
-        let is_connected = if status.supports(Capability::Connectivity) {
-            let connectivity = self.handle.connectivity_of(id, member, deadline).await;
-            connectivity.ok_or(silent)?.is_connected_to_quorum
-        } else {
-            // An earlier release cannot report its connections. It can probably win, unless it needs
-            // the vote of this node, which too few voters reach.
-            self.handle.is_connected_to_quorum() || self.handle.reaches_quorum_of_others()
-        };
-        is_connected.then_some(()).ok_or(Obstacle::NotConnected)
+        let is_connected = self.is_connected(id, member, &status, deadline);
+        let has_given_way =
+            async { need == Need::Fit && self.has_given_way(id, member, &status, deadline).await };
+        let (is_connected, has_given_way) = join(is_connected, has_given_way).await;
+        if !is_connected.ok_or(silent)? {
+            return Err(Obstacle::NotConnected);
+        }
+        if has_given_way {
+            return Err(Obstacle::GaveWay);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a voter is connected to a quorum, or `None` if it does not reply.
+    async fn is_connected(
+        &self,
+        id: NodeId,
+        member: &Member,
+        status: &NodeStatus,
+        deadline: Instant,
+    ) -> Option<bool> {
+        // An earlier release cannot report its connections. It can probably win, unless it needs the
+        // vote of this node, which too few voters reach.
+        if !status.supports(Capability::Connectivity) {
+            let handle = &self.handle;
+            return Some(handle.is_connected_to_quorum() || handle.reaches_quorum_of_others());
+        }
+        let connectivity = self.handle.connectivity_of(id, member, deadline).await?;
+        Some(connectivity.is_connected_to_quorum)
+    }
+
+    /// Returns whether a voter reports that it has recently given way.
+    async fn has_given_way(
+        &self,
+        id: NodeId,
+        member: &Member,
+        status: &NodeStatus,
+        deadline: Instant,
+    ) -> bool {
+        if !status.supports(Capability::HasGivenWay) {
+            return false;
+        }
+        let reply = self.handle.call(id, member, Call::HasGivenWay, deadline);
+        reply.await == Ok(Reply::HasGivenWay(true))
     }
 
     fn last_entry(&self) -> Option<LogId> {

@@ -84,7 +84,7 @@ impl LeaderTransfer {
     /// leader. A voter is eligible if it replies, its disk is healthy and it is connected to a
     /// quorum.
     ///
-    /// Each phase has a timeout, so the call returns within about 6 times the maximum election
+    /// Each phase has a timeout, so the call returns within about 8 times the maximum election
     /// timeout. A failure needs no cleanup: whichever node leads afterwards can propose.
     pub(crate) async fn transfer_leader(
         &self,

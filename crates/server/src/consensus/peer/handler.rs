@@ -163,6 +163,11 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
         LeaderReport::default()
     }
 
+    /// Returns whether this node has recently given way as a leader that could not commit.
+    fn has_given_way(&self) -> bool {
+        false
+    }
+
     /// Returns this node's leader priority.
     fn leader_priority(&self) -> u32 {
         0

@@ -137,6 +137,7 @@ async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Repl
         Call::Connectivity => Reply::Connectivity(service.connectivity()),
         Call::Warnings => Reply::Warnings(service.warnings()),
         Call::LeaderReport => Reply::LeaderReport(service.leader_report()),
+        Call::HasGivenWay => Reply::HasGivenWay(service.has_given_way()),
         Call::Sentinel => Reply::Sentinel(service.sentinel_addresses()),
         Call::Clock => Reply::Clock {
             unix_ms: host::unix_ms(),

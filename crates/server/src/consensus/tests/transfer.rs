@@ -94,6 +94,37 @@ async fn transfer_skips_a_voter_with_a_full_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn transfer_chooses_a_voter_that_gave_way_only_by_name_or_as_the_last_resort() {
+    let roles = Roles::new().await;
+    let gave_way = &roles.nodes[roles.follower].consensus;
+    gave_way.last_stall().touch();
+
+    let last_resort = with_timeout(roles.leader().consensus.transfer.transfer_leader(None)).await;
+
+    assert_eq!(last_resort, Ok(gave_way.node()));
+
+    let cluster = cluster(3);
+    let nodes = cluster.start(Retention::default()).await;
+    let gave_way = &stored_leader(&nodes).await.consensus;
+    gave_way.last_stall().touch();
+    let mut leader = gave_way.node();
+    let mut transfer = async |to| {
+        let node = nodes.iter().find(|node| node.consensus.node() == leader);
+        let node = node.unwrap();
+        wait_until(|| node.is_leader()).await;
+        let transfer = node.consensus.transfer.transfer_leader(to);
+        leader = with_timeout(transfer).await.unwrap();
+        leader
+    };
+
+    // Either voter could be prepared first, so one transfer would prove little.
+    for _ in 0..8 {
+        assert_ne!(transfer(None).await, gave_way.node());
+    }
+    assert_eq!(transfer(Some(gave_way.node())).await, gave_way.node());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn proposal_lock_blocks_both_proposals_and_transfers() {
     let roles = Roles::new().await;
     let leader = &roles.leader().consensus;

@@ -673,6 +673,12 @@ fn leader_report_encoding_is_stable() {
 }
 
 #[test]
+fn has_given_way_encoding_is_stable() {
+    assert_encoding(&Call::HasGivenWay, "14000000");
+    assert_encoding(&Reply::HasGivenWay(true), "15000000 01");
+}
+
+#[test]
 fn cluster_status_encoding_is_stable() {
     assert_encoding(&Call::Cluster { left_ms: 5 }, "06000000 05000000");
     let member = MemberView {

@@ -13,6 +13,7 @@ pub(crate) enum Capability {
     Connectivity,
     Warnings,
     LeaderReport,
+    HasGivenWay,
 }
 
 /// The major and minor number of a release.
@@ -26,6 +27,7 @@ impl Capability {
             Self::Positions => (0, 6),
             Self::Connectivity => (0, 8),
             Self::Warnings | Self::LeaderReport => (0, 9),
+            Self::HasGivenWay => (0, 10),
         }
     }
 
@@ -56,7 +58,7 @@ mod tests {
     #[test]
     fn only_earlier_releases_lack_a_capability() {
         let released = [
-            "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0",
+            "0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0",
         ];
         let later = [env!("CARGO_PKG_VERSION"), "0.10.0", "1.0.0-rc.1"];
         let versions = [&released[..], &later].concat();
@@ -72,7 +74,8 @@ mod tests {
         assert_eq!(lacking(Capability::AutoPromote), ["0.1.0", "0.2.0"]);
         assert_eq!(lacking(Capability::Positions), released[..5]);
         assert_eq!(lacking(Capability::Connectivity), released[..7]);
-        assert_eq!(lacking(Capability::Warnings), released);
-        assert_eq!(lacking(Capability::LeaderReport), released);
+        assert_eq!(lacking(Capability::Warnings), released[..8]);
+        assert_eq!(lacking(Capability::LeaderReport), released[..8]);
+        assert_eq!(lacking(Capability::HasGivenWay), released);
     }
 }

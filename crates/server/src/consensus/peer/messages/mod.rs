@@ -127,6 +127,9 @@ pub(crate) enum Call {
     Warnings,
     /// Requests the faults that the leader sees. Requires [`Capability::LeaderReport`].
     LeaderReport,
+    /// Asks whether the peer has recently given way as a leader that could not commit. Requires
+    /// [`Capability::HasGivenWay`].
+    HasGivenWay,
 }
 
 /// The reply to a [`Call`].
@@ -183,6 +186,8 @@ pub(crate) enum Reply {
     Warnings(Vec<Warning>),
     /// Reply to [`Call::LeaderReport`].
     LeaderReport(LeaderReport),
+    /// Reply to [`Call::HasGivenWay`].
+    HasGivenWay(bool),
 }
 
 /// The result of a forwarded batch.
