@@ -100,7 +100,8 @@ impl SnapshotTrigger {
     }
 
     /// Triggers a snapshot whenever the bytes applied since the last one reach the limit, and
-    /// limits the bytes kept below each snapshot. openraft itself does both by entry count.
+    /// limits the bytes kept below each snapshot. openraft itself does both by entry count. Also
+    /// triggers the replacement of a damaged snapshot.
     pub(super) async fn run(self: Arc<Self>) {
         let mut changes = self.handle.raft().data_metrics();
         // The last request: the snapshot that was current, and how many multiples of the byte limit
@@ -135,7 +136,14 @@ impl SnapshotTrigger {
                 }
                 requested = Some((snapshot, multiples));
             }
-            if changes.changed().await.is_err() {
+            let has_stopped = tokio::select! {
+                biased;
+                () = self.log_size.wait_for_damaged_snapshot() => {
+                    self.handle.raft().trigger().snapshot().await.is_err()
+                }
+                changed = changes.changed() => changed.is_err(),
+            };
+            if has_stopped {
                 return;
             }
         }

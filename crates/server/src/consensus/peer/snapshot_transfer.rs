@@ -4,6 +4,9 @@
 //! Neither side holds more than a few chunks in memory, and a slow disk slows the sender through
 //! TCP backpressure. A file that does not match the header's checksum never reaches Raft. The
 //! receiver rejects it, and the sender retries.
+//!
+//! The sender checks its own file as it reads it. Only that check makes the store replace the file,
+//! because a rejection can have many other causes.
 
 use std::io;
 use std::pin::pin;
@@ -13,9 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use futures::{SinkExt, StreamExt};
-use openraft::StorageError;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
-use openraft::type_config::TypeConfigExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::{info, warn};
@@ -78,7 +79,7 @@ impl SnapshotHeader {
 /// the receiver's vote. Holds `in_progress` from the time at which the receiver accepts the
 /// connection.
 ///
-/// An unreadable snapshot file is a storage error. Every other error makes openraft retry.
+/// Every error makes openraft retry, with the snapshot that is current by then.
 pub(super) async fn send(
     destination: Destination,
     vote: Vote,
@@ -90,15 +91,8 @@ pub(super) async fn send(
     let address = &destination.address;
     let hello = destination.hello;
     let limits = destination.limits;
-    let file = match snapshot.snapshot.open().await {
-        Ok(file) => file,
-        // A newer snapshot has replaced this one since openraft chose it. The next attempt sends
-        // the newer one.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(NetworkError::new(&error).into());
-        }
-        Err(error) => return Err(read_error(&error)),
-    };
+    let file = snapshot.snapshot.open().await;
+    let file = file.map_err(|error| read_error(&error))?;
     let dialed = async {
         let socket = dial::connect(peer_auth, address, hello, limits).await?;
         handshake::greet(socket, peer_auth, address, hello, limits.handshake).await
@@ -170,8 +164,9 @@ fn timeout_error(step: Duration) -> StreamingError<TypeConfig> {
     NetworkError::from_string(format!("snapshot transfer stalled for more than {step:?}")).into()
 }
 
+/// Makes openraft back off while the store replaces the file. A storage error would stop Raft.
 fn read_error(error: &io::Error) -> StreamingError<TypeConfig> {
-    StorageError::read_snapshot(None, TypeConfig::err_from_error(error)).into()
+    Unreachable::new(error).into()
 }
 
 /// Receives one snapshot, passes it to Raft and replies to the sender. Fails only on a connection

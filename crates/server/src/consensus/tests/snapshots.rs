@@ -145,6 +145,7 @@ async fn corrupt_snapshot_is_rejected_and_retry_succeeds() {
         "{error}"
     );
     assert!(installed(&node).is_empty());
+    assert!(!snapshot.snapshot.is_damaged());
 
     send(&mut client, &snapshot).await.unwrap();
     assert_installed(&node, &snapshot).await;
@@ -170,17 +171,29 @@ async fn transfer_stops_when_openraft_cancels_it() {
     );
 }
 
+/// A follower with a full disk rejects a snapshot in the same way as a busy one.
 #[tokio::test]
-async fn missing_snapshot_file_is_a_retryable_error() {
+async fn interrupted_or_rejected_transfer_does_not_mark_the_file_as_damaged() {
     let node = Node::start().await;
-    let mut client = Caller::new().client_to(&node.member()).await;
+    let (socket, silent) = free_socket().await;
+    let caller = Caller::new();
     let directory = tempfile::tempdir().unwrap();
     let snapshot = snapshot_in(&directory, log_id(4, 3, 1000)).await;
-    drop(directory);
 
-    let error = send(&mut client, &snapshot).await.unwrap_err();
+    let mut client = caller.client_to(&member(NODE, silent)).await;
+    let interrupt = async {
+        let mut receiver = silent_peer(&socket, Purpose::Snapshot).await;
+        with_timeout(receiver.receive()).await.unwrap();
+    };
+    let (interrupted, ()) = tokio::join!(send(&mut client, &snapshot), interrupt);
+    let inbox = node.service.snapshots();
+    let _busy = [inbox.begin().await.unwrap(), inbox.begin().await.unwrap()];
+    let mut client = caller.client_to(&node.member()).await;
+    let rejected = send(&mut client, &snapshot).await;
 
-    assert!(matches!(error, StreamingError::Network(_)), "{error:?}");
+    interrupted.unwrap_err();
+    rejected.unwrap_err();
+    assert!(!snapshot.snapshot.is_damaged());
 }
 
 #[tokio::test]

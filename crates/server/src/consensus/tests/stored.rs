@@ -1,7 +1,8 @@
 //! Tests with on-disk stores: the log across restarts, snapshots and lagging followers.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar};
 
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
@@ -624,4 +625,58 @@ async fn follower_beyond_the_byte_lag_limit_does_not_block_a_purge() {
         },
     };
     assert_stalled_follower_gets_a_snapshot(retention, large_batch).await;
+}
+
+/// The cluster is idle, so the new snapshot ends at the same entry as the damaged one.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_replaces_a_damaged_snapshot_that_a_follower_needs() {
+    fn edit(path: &Path, change: fn(&mut Vec<u8>)) {
+        let mut bytes = fs::read(path).unwrap();
+        change(&mut bytes);
+        fs::write(path, bytes).unwrap();
+    }
+    let damages: [fn(&Path); 4] = [
+        |path| edit(path, |bytes| bytes[20] ^= 1),
+        |path| edit(path, |bytes| bytes.truncate(20)),
+        |path| fs::remove_file(path).unwrap(),
+        // No user can open a link to itself.
+        |path| {
+            fs::remove_file(path).unwrap();
+            std::os::unix::fs::symlink(path, path).unwrap();
+        },
+    ];
+    let retention = Retention {
+        kept: 0,
+        ..Retention::default()
+    };
+    for damage in damages {
+        let cluster = cluster(3);
+        let mut nodes = cluster.start(retention).await;
+        let grant = sequence(&nodes, "s").await;
+        let behind = nodes.iter().position(|node| !node.is_leader()).unwrap();
+        nodes.remove(behind).stop().await;
+        propose(&nodes, &[grant]).await;
+        let leader = stored_leader(&nodes).await;
+        let raft = leader.consensus.raft();
+        raft.trigger().snapshot().await.unwrap();
+        wait_until(|| leader.purged() == leader.applied()).await;
+        let mut slots = cluster.slots.iter();
+        let slot = slots.find(|slot| slot.node == leader.consensus.node());
+        let slot = slot.unwrap();
+        let mut files = fs::read_dir(slot.path.join("snapshots")).unwrap();
+        damage(&files.next().unwrap().unwrap().path());
+
+        let follower = cluster.slots[behind].start(retention).await;
+
+        wait_until(|| follower.applied() == leader.applied()).await;
+        let table = leader.consensus.tables().table();
+        assert_eq!(follower.consensus.tables().table(), table);
+        for node in nodes {
+            node.stop().await;
+        }
+        assert_eq!(
+            slot.start(retention).await.consensus.tables().table(),
+            table
+        );
+    }
 }

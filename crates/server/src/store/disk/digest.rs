@@ -11,6 +11,7 @@ pub(crate) struct Digest {
 }
 
 /// A reader or writer that counts and hashes the bytes passing through it.
+#[derive(Debug)]
 pub(crate) struct HashingStream<F> {
     file: F,
     hasher: blake3::Hasher,

@@ -101,6 +101,12 @@ impl LogSize {
         Some(written_at.as_secs())
     }
 
+    /// Waits until the current snapshot must be replaced because its file is damaged. This function
+    /// is cancel safe.
+    pub(crate) async fn wait_for_damaged_snapshot(&self) {
+        self.snapshot.wait_for_rebuild_request().await;
+    }
+
     /// Returns the size of the log after `log_id`. The span is empty once the store is closed.
     pub(crate) fn above(&self, log_id: Option<LogId>) -> LogSpan {
         let shared = self.shared.upgrade();

@@ -8,20 +8,22 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
 use highwater_common::platform::node::evict_from_cache;
+use highwater_common::sync::IgnorePoison as _;
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::error::SnapshotError;
 use super::format::{self, State};
 use crate::formats::LogIdFormat;
 use crate::host;
-use crate::store::disk::digest::Digest;
+use crate::store::disk::digest::{Digest, HashingStream};
 use crate::store::disk::durable_file;
 use crate::store::error::StoreError;
 use crate::table::FeatureLevel;
@@ -76,6 +78,7 @@ struct Inner {
     referenced: AtomicBool,
     /// The number of transfers in progress.
     transfers: AtomicUsize,
+    is_damaged: AtomicBool,
 }
 
 /// A guard that marks a snapshot as being sent to another node.
@@ -84,21 +87,41 @@ pub(crate) struct TransferGuard {
     file: SnapshotFile,
 }
 
-/// A sequential reader of a snapshot file.
+/// A sequential reader of a snapshot file. It records any damage that it finds.
 #[derive(Debug)]
-pub(crate) struct SnapshotReader(Arc<File>);
+pub(crate) struct SnapshotReader {
+    snapshot: SnapshotFile,
+    stream: Arc<Mutex<HashingStream<File>>>,
+    /// The number of bytes that remain.
+    left: u64,
+}
 
 impl SnapshotReader {
-    /// Reads exactly `bytes` bytes. Fails with `UnexpectedEof` if fewer remain.
+    /// Reads exactly `bytes` bytes. The read of the last byte fails unless the file is intact.
     pub(crate) async fn next(&mut self, bytes: usize) -> io::Result<Bytes> {
-        let file = Arc::clone(&self.0);
+        let left = self.left.checked_sub(bytes.try_into().unwrap_or(u64::MAX));
+        self.left = left.ok_or(io::ErrorKind::UnexpectedEof)?;
+        let checksum = (self.left == 0).then(|| self.snapshot.checksum());
+        let stream = Arc::clone(&self.stream);
         let read = move || {
+            let mut stream = stream.lock().ignore_poison();
             let mut piece = BytesMut::zeroed(bytes);
-            file.as_ref().read_exact(&mut piece)?;
+            stream.read_exact(&mut piece)?;
+            if checksum.is_some_and(|checksum| checksum != stream.digest().checksum) {
+                return Err(io::Error::other(SnapshotError::Checksum));
+            }
             Ok(piece.freeze())
         };
-        host::blocking(read).await?
+        let piece = host::blocking(read).await?;
+        piece.inspect_err(|error| self.snapshot.record_read_error(error))
     }
+}
+
+/// Returns whether an error from opening or reading a file is caused by that file, and not by a
+/// shortage on the host.
+fn shows_damage(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    !matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
 }
 
 impl Drop for TransferGuard {
@@ -128,11 +151,54 @@ impl SnapshotFile {
         &self.inner.meta
     }
 
-    /// Opens the file for reading from the beginning.
+    /// Opens the file for reading from the beginning. Fails if it is known to be damaged.
     pub(crate) async fn open(&self) -> io::Result<SnapshotReader> {
+        if self.is_damaged() {
+            return Err(io::Error::other("the snapshot file is damaged"));
+        }
         let path = self.inner.path.clone();
-        let file = host::blocking(move || File::open(path)).await??;
-        Ok(SnapshotReader(Arc::new(file)))
+        let length = self.length();
+        let open = move || {
+            let file = File::open(path)?;
+            let found = file.metadata()?.len();
+            if found != length {
+                let problem = format!("the file has {found} bytes instead of {length}");
+                return Err(io::Error::other(problem));
+            }
+            Ok(file)
+        };
+        let file = host::blocking(open).await?;
+        let file = file.inspect_err(|error| self.record_read_error(error))?;
+        Ok(SnapshotReader {
+            snapshot: self.clone(),
+            stream: Arc::new(Mutex::new(HashingStream::new(file))),
+            left: length,
+        })
+    }
+
+    /// Marks the file as damaged and logs the cause, unless the error is not the file's fault.
+    pub(crate) fn record_read_error(&self, error: &io::Error) {
+        if shows_damage(error) && !self.inner.is_damaged.swap(true, Ordering::AcqRel) {
+            let path = self.inner.path.display();
+            tracing::error!(%path, %error, "snapshot file is damaged; writing a new snapshot");
+        }
+    }
+
+    /// Returns whether the file was found to be missing, corrupt or unreadable.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.inner.is_damaged.load(Ordering::Acquire)
+    }
+
+    /// Reads the file, and checks it against its checksum. Blocks on the disk.
+    pub(super) fn verify(&self) -> io::Result<()> {
+        let mut stream = HashingStream::new(File::open(&self.inner.path)?);
+        io::copy(&mut stream, &mut io::sink())?;
+        if stream.digest().checksum != self.checksum() {
+            return Err(io::Error::other(
+                "a new snapshot differs from the data written",
+            ));
+        }
+        Ok(())
     }
 
     /// Marks the snapshot as being sent until the guard is dropped.
@@ -207,6 +273,7 @@ impl SnapshotFile {
                 length,
                 referenced: AtomicBool::new(true),
                 transfers: AtomicUsize::new(0),
+                is_damaged: AtomicBool::new(false),
             }),
         };
         Ok((file, state))
@@ -304,6 +371,7 @@ impl SnapshotDirectory {
                 length: digest.length,
                 referenced: AtomicBool::new(false),
                 transfers: AtomicUsize::new(0),
+                is_damaged: AtomicBool::new(false),
             }),
         })
     }
@@ -426,5 +494,19 @@ pub(crate) mod testing {
         table.apply(testing::at(1), &[testing::batch(commands.collect())]);
         let meta = meta.clone();
         snapshots(directory).build(&State { meta, table }).unwrap()
+    }
+
+    #[test]
+    fn shortage_on_the_host_is_no_damage() {
+        let is_damage = |errno: Errno| shows_damage(&errno.into());
+
+        assert_eq!(
+            [Errno::MFILE, Errno::NFILE, Errno::NOMEM].map(is_damage),
+            [false; 3]
+        );
+        assert_eq!(
+            [Errno::NOENT, Errno::IO, Errno::ACCESS].map(is_damage),
+            [true; 3]
+        );
     }
 }

@@ -1,8 +1,10 @@
 //! Manages the current snapshot: builds new ones in the background and records them in the
 //! superblock.
 //!
-//! The current snapshot is only ever replaced by a newer one (I7, the snapshot never regresses).
+//! The current snapshot is never replaced by an older one (I7, the snapshot never regresses).
 //! The old file is released only after the superblock durably references the new one.
+//!
+//! A running node has the whole state in memory, so it replaces a damaged file with a new snapshot.
 //!
 //! `file` manages the snapshot files, and `receiver` accepts one from the leader. `format` and
 //! `header` define the bytes, and `legacy` reads versions 1 to 3.
@@ -15,6 +17,7 @@ pub(super) mod header;
 mod legacy;
 pub(super) mod receiver;
 
+use std::cmp::Ordering;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +88,16 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // thread.
         let state = std::mem::take(&mut self.state);
         let directory = self.snapshots.directory.clone();
-        let file = host::in_background("snapshot", move || directory.build(&state))
+        let is_rebuild = self.snapshots.current.is_damaged();
+        let build = move || {
+            let file = directory.build(&state)?;
+            // A disk that damages every file has failed, and must not cause endless rebuilds.
+            if is_rebuild {
+                file.verify()?;
+            }
+            Ok(file)
+        };
+        let file = host::in_background("snapshot", build)
             .await
             .flatten()
             .inspect_err(|error| self.snapshots.failures.send(error))?;
@@ -134,12 +146,12 @@ impl SnapshotManager {
         self.current.clone()
     }
 
-    /// Durably makes `file` the current snapshot unless the current one is at least as new, and
-    /// returns the current snapshot. A slow build can finish after a newer snapshot was installed.
+    /// Durably makes `file` the current snapshot if it is better than the current one, and
+    /// returns the current snapshot.
     pub(super) async fn set_current(&self, file: SnapshotFile) -> io::Result<SnapshotFile> {
         let _guard = self.replace_lock.lock().await;
         if let Some(current) = self.current.file()
-            && file.name().last() <= current.name().last()
+            && !replaces(&file, &current)
         {
             return Ok(current);
         }
@@ -163,6 +175,17 @@ impl SnapshotManager {
             host::blocking(move || drop(before)).await?;
         }
         Ok(file)
+    }
+}
+
+/// Returns whether `file` should replace the current snapshot.
+fn replaces(file: &SnapshotFile, current: &SnapshotFile) -> bool {
+    match file.name().last().cmp(&current.name().last()) {
+        // A slow build can finish after a newer snapshot was installed.
+        Ordering::Less => false,
+        // An idle node has applied nothing since the damaged snapshot.
+        Ordering::Equal => current.is_damaged(),
+        Ordering::Greater => true,
     }
 }
 

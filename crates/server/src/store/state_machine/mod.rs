@@ -202,7 +202,7 @@ impl StateMachine {
 
     fn holds_log(&self) -> bool {
         let current = self.snapshots.current().file();
-        let sent = current.filter(SnapshotFile::is_being_sent);
+        let sent = current.filter(|file| file.is_being_sent() && !file.is_damaged());
         sent.zip(self.log_hold.as_ref())
             .is_some_and(|(sent, log_hold)| log_hold.has_room_after(sent.name().last()))
     }
@@ -334,6 +334,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(
         &mut self,
     ) -> io::Result<Option<SnapshotOf<TypeConfig, SnapshotFile>>> {
-        Ok(self.snapshots.current().file().map(to_raft_snapshot))
+        // Raft calls this before each attempt to send the snapshot.
+        let current = self.snapshots.current();
+        current.rebuild_if_damaged();
+        Ok(current.file().map(to_raft_snapshot))
     }
 }
