@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::lease_load::{self, LeaseLoad, TimedGrant};
 use crate::pauses::{Pauses, report};
+use crate::support::client::client_builder;
 use crate::support::settings::setting;
 use crate::support::timeouts::WAIT_TIMEOUT;
 use crate::test_cluster::{TestCluster, start_proxy};
@@ -232,7 +233,7 @@ async fn proxies(fixture: &TestCluster) -> Vec<Proxy> {
 }
 
 fn client_of(proxies: &[Proxy]) -> Client {
-    let nodes = Client::builder().nodes(proxies.iter().map(Proxy::url));
+    let nodes = client_builder(proxies.iter().map(Proxy::url));
     nodes.spread(Spread::RoundRobin).build().unwrap()
 }
 

@@ -107,7 +107,7 @@ async fn follower_that_cannot_dial_the_leader_reports_the_cause_and_recovers() {
     let failures = json!([{ "node": leader, "unreachable_from": [follower] }]);
     wait_for_connection_failures(&leader_url, &failures).await;
     let mut command = isolated_command(program().path);
-    command.args(["status", "--url", &leader_url]);
+    command.args(["status", "--timeout=60s", "--url", &leader_url]);
     let output = command.output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     let warning = format!("node {follower} cannot connect to node {leader}");

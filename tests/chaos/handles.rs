@@ -8,11 +8,12 @@
 
 use std::time::Duration;
 
-use highwater::client::{Client, NextError, Sequence};
+use highwater::client::{NextError, Sequence};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use crate::support::client::client_builder;
 use crate::support::settings::setting;
 use crate::support::timeouts::WAIT_TIMEOUT;
 use crate::test_cluster::TestCluster;
@@ -69,7 +70,7 @@ async fn handles_return_unique_increasing_ids_across_leader_kills() {
     let stop = CancellationToken::new();
     let mut workers = JoinSet::new();
     for _ in 0..WORKERS {
-        let client = Client::builder().nodes(fixture.cluster.urls()).build();
+        let client = client_builder(fixture.cluster.urls()).build();
         let photos = client.unwrap().sequence("p").unwrap();
         workers.spawn(work(photos, stop.clone()));
     }

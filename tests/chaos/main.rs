@@ -55,6 +55,7 @@ mod upgrade;
 #[cfg(test)]
 #[path = "../support"]
 mod support {
+    pub(crate) mod client;
     pub(crate) mod convergence;
     pub(crate) mod files;
     pub(crate) mod recorded_load;

@@ -1,7 +1,6 @@
 //! Tests membership changes during faults. An acknowledged change must take effect and persist.
 
 use std::path::Path;
-use std::time::Duration;
 
 use futures::future::{Either, join_all, select};
 use highwater::chaos::{ClusterSize, Connection};
@@ -14,6 +13,7 @@ use rand::seq::IndexedRandom as _;
 use tokio::process::Command;
 
 use crate::members::{wait_a_moment, wait_until_done, wait_until_moved};
+use crate::support::client::client_builder;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::{program, setting};
 use crate::support::stable_leader::with_stable_leader;
@@ -23,11 +23,8 @@ use crate::test_cluster::{TestCluster, wait_until_not_ready};
 const SEED: u64 = 7;
 const ROUNDS: u64 = 4;
 
-/// Returns a client for `urls`. A node rejects a request that it cannot complete when 10% of the
-/// deadline remains, so the deadline must leave enough time for the response on a busy machine.
 fn client_of(urls: impl IntoIterator<Item = String>) -> Client {
-    let nodes = Client::builder().nodes(urls);
-    nodes.deadline(Duration::from_secs(8)).build().unwrap()
+    client_builder(urls).build().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,6 +14,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 use tokio::time::sleep;
 
+use crate::support::client::client_builder;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::setting;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
@@ -172,9 +173,7 @@ async fn learner_is_promoted_only_after_catching_up() {
     fixture.all_ready().await;
     assert_eq!(fixture.role(node).await, Some(MemberRole::Learner));
     fixture.cluster.freeze(node, WAIT_TIMEOUT).await.unwrap();
-    let client = Client::builder()
-        .nodes(fixture.cluster.urls_without(node))
-        .deadline(Duration::from_secs(8))
+    let client = client_builder(fixture.cluster.urls_without(node))
         .build()
         .unwrap();
     for _ in 0..150 {
@@ -202,8 +201,7 @@ async fn change_that_risks_quorum_is_rejected_with_counts() {
     let silent = others[0];
     let other = others[1];
     fixture.cluster.freeze(silent, WAIT_TIMEOUT).await.unwrap();
-    let client = Client::builder()
-        .nodes(fixture.cluster.urls_without(silent))
+    let client = client_builder(fixture.cluster.urls_without(silent))
         .build()
         .unwrap();
     let before = fixture.members().await.len();

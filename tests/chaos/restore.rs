@@ -4,12 +4,12 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Stdio;
 
-use highwater::client::Client;
 use highwater::wire::Number;
 use highwater_common::isolation::isolated_command;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
+use crate::support::client::client_builder;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::program;
 use crate::support::timeouts::WAIT_TIMEOUT;
@@ -55,7 +55,7 @@ async fn restored_cluster_grants_no_duplicates() {
     let target = data_dir.to_str().unwrap();
 
     // Take the backup under load, from a node that is killed shortly afterwards.
-    run(&["backup", file, "--url", &fixture.url(2)]).await;
+    run(&["backup", file, "--timeout=60s", "--url", &fixture.url(2)]).await;
     watched.wait_until_granted(200).await;
     fixture.cluster.kill(&[2]).await.unwrap();
     watched.wait_until_granted(200).await;
@@ -72,7 +72,7 @@ async fn restored_cluster_grants_no_duplicates() {
     watched.wait_until_granted(400).await;
     watched.stop_workers().await;
 
-    let client = Client::builder().nodes([url]).build().unwrap();
+    let client = client_builder([url]).build().unwrap();
     let high = client.show_sequence(&p()).await.unwrap().high;
     watched.check(high.and_then(Number::get).unwrap()).await;
 }

@@ -12,6 +12,7 @@ use highwater::wire::{CreateBody, Number};
 use highwater::{RangeCount, SequenceName};
 use tokio::time::{sleep, timeout};
 
+use crate::support::client::client_builder;
 use crate::support::convergence::wait_until_converged;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::{program, setting, with_default_logging};
@@ -124,7 +125,7 @@ impl TestCluster {
 
     /// Returns a client that uses all nodes round-robin.
     pub(crate) fn client(&self) -> Client {
-        let nodes = Client::builder().nodes(self.cluster.urls());
+        let nodes = client_builder(self.cluster.urls());
         nodes.spread(Spread::RoundRobin).build().unwrap()
     }
 

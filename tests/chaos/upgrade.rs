@@ -88,7 +88,9 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     eprintln!("feature levels before: {known:?}");
     let watched = RecordedLoad::at_each(&fixture, 0);
     for number in 0..WORKERS {
-        watched.add(format!("w{number}"), 1, &urls);
+        // No lease may fail, so these workers need the tests' deadline.
+        let worker = watched.worker(format!("w{number}"), 1, &urls);
+        watched.run.spawn(worker.run(watched.run.stop_token()));
     }
     watched.wait_until_granted(100).await;
 

@@ -33,6 +33,7 @@ mod support {
     #[expect(dead_code, reason = "the system tests use the rest")]
     pub(crate) mod browser;
     pub(crate) mod cli;
+    pub(crate) mod client;
     pub(crate) mod cluster;
     pub(crate) mod command;
     pub(crate) mod convergence;

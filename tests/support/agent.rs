@@ -18,7 +18,7 @@ pub(crate) struct Agent {
 impl Agent {
     pub(crate) async fn start(urls: &[String], arguments: &[&str]) -> Self {
         let urls = urls.join(",");
-        let common = ["agent", "--timeout", "2s", "--url", &urls];
+        let common = ["agent", "--url", &urls];
         Self::spawn(common.iter().chain(arguments)).await
     }
 

@@ -6,6 +6,7 @@ use std::process::{Output, Stdio};
 use highwater_common::isolation::isolated_command;
 
 use super::command::wait_for_output;
+use super::process::with_deadline;
 
 /// The exit code and output of one CLI run.
 pub(crate) struct CliOutput {
@@ -20,7 +21,7 @@ pub(crate) fn highwater(arguments: &[&str]) -> CliOutput {
 
 pub(crate) fn highwater_with_stdin(arguments: &[&str], input: &str) -> CliOutput {
     let mut child = isolated_command(env!("CARGO_BIN_EXE_highwater"))
-        .args(arguments)
+        .args(with_deadline(arguments))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

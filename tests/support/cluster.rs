@@ -5,20 +5,22 @@ use std::path::Path;
 
 use highwater::SequenceName;
 use highwater::chaos::{ClusterSize, HarnessError, LocalCluster, Program};
-use highwater::client::{Client, ClientBuilder};
+use highwater::client::{Client, Spread};
 use highwater::wire::CreateBody;
 use rustix::process::Signal;
 use serde_json::Value;
 
+use super::client::client_builder;
 use super::convergence::wait_until_converged;
 use super::node::{wait_for, wait_until};
 use super::process::TESTS_PER_CORE;
 use super::process::http_client;
 use super::settings;
 use super::stable_leader::with_stable_leader;
+use super::timeouts::CALL_DEADLINE;
 pub(crate) use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 use super::turns::wait_for_turn;
-use crate::support::openapi::assert_described;
+use crate::support::openapi::{accepts_timeout, assert_described};
 
 /// The flag that replaces a node's [stable leader](with_stable_leader) with the default election
 /// timeout. It saves seconds in a test that restarts a cluster or waits for a lost quorum. In return,
@@ -118,26 +120,14 @@ pub(crate) async fn wait_for_convergence(url: &str) -> String {
 
 /// Returns a client that uses all nodes round-robin.
 pub(crate) fn client(cluster: &LocalCluster) -> Client {
-    client_builder(cluster).build().unwrap()
-}
-
-/// Returns a [`client`] whose deadline allows for a burst of requests on a busy machine.
-pub(crate) fn patient_client(cluster: &LocalCluster) -> Client {
-    client_builder(cluster)
-        .deadline(WAIT_TIMEOUT)
-        .build()
-        .unwrap()
-}
-
-fn client_builder(cluster: &LocalCluster) -> ClientBuilder {
-    let builder = Client::builder().nodes(cluster.urls());
-    builder.spread(highwater::client::Spread::RoundRobin)
+    let builder = client_builder(cluster.urls());
+    builder.spread(Spread::RoundRobin).build().unwrap()
 }
 
 /// Creates a sequence with default settings and returns its name.
 pub(crate) async fn create_sequence(cluster: &LocalCluster, name: &str) -> SequenceName {
     let name: SequenceName = name.parse().unwrap();
-    patient_client(cluster)
+    client(cluster)
         .create_sequence(&name, &CreateBody::default())
         .await
         .unwrap();
@@ -168,8 +158,27 @@ impl HttpResponse {
 }
 
 /// Sends a request, with each header given as `name: value`. Checks the response against the
-/// OpenAPI document.
+/// OpenAPI document. The request gets the tests' deadline, unless its URL has a timeout.
 pub(crate) async fn send(method: &str, url: &str, body: &str, headers: &[&str]) -> HttpResponse {
+    send_unchanged(method, &url_with_deadline(method, url), body, headers).await
+}
+
+/// Adds [`CALL_DEADLINE`] to the URL if its route accepts a timeout and it has none.
+pub(crate) fn url_with_deadline(method: &str, url: &str) -> String {
+    if url.contains("timeout=") || !accepts_timeout(method, url) {
+        return url.to_owned();
+    }
+    let separator = if url.contains('?') { '&' } else { '?' };
+    format!("{url}{separator}timeout={}s", CALL_DEADLINE.as_secs())
+}
+
+/// Works like [`send`], but adds no timeout to the URL.
+pub(crate) async fn send_unchanged(
+    method: &str,
+    url: &str,
+    body: &str,
+    headers: &[&str],
+) -> HttpResponse {
     let mut request = http_client()
         .request(method.parse().unwrap(), url)
         .body(body.to_owned());

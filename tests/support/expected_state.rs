@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use serde_json::{Value, json};
 
 use super::process::http_client;
+use super::timeouts::CALL_DEADLINE;
 
 /// The state that a node must have, given what it acknowledged.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,7 +26,8 @@ impl ExpectedState {
     /// produced.
     pub(crate) async fn check(&self, api: &str) -> Result<(), String> {
         let http = http_client();
-        let cluster = read(http.get(format!("{api}/v1/cluster"))).await?;
+        let deadline = format!("?timeout={}s", CALL_DEADLINE.as_secs());
+        let cluster = read(http.get(format!("{api}/v1/cluster{deadline}"))).await?;
         let term = cluster["term"].as_u64().unwrap_or_default();
         // Every start holds an election and the previous vote is persisted, so the term must
         // increase.
@@ -37,15 +39,15 @@ impl ExpectedState {
         }
         for (sequence, expected) in &self.marks {
             let url = format!("{api}/v1/sequences/{sequence}");
-            let shown = read(http.get(&url)).await?;
+            let shown = read(http.get(format!("{url}{deadline}"))).await?;
             let high = shown["high"].as_u64().unwrap_or_default();
             if !expected.contains(&high) {
                 return Err(format!(
                     "the mark of {sequence} is {high}, not within {expected:?}"
                 ));
             }
-            let lease = http.post(format!("{url}/leases")).json(&json!({}));
-            let grant = read(lease).await?;
+            let lease = http.post(format!("{url}/leases{deadline}"));
+            let grant = read(lease.json(&json!({}))).await?;
             let first = grant["first"].as_u64();
             let index = grant["index"].as_u64();
             if first != Some(high + 1) {

@@ -10,13 +10,14 @@ use std::process::{ExitStatus, Output};
 
 use highwater::RangeCount;
 use highwater::chaos::ClaimedPort;
-use highwater::client::{Client, Grant};
+use highwater::client::Grant;
 use highwater::wire::CreateBody;
 use rustix::process::Signal;
 use serde_json::Value;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use super::client::client_builder;
 pub(crate) use super::process::{Node, highwater_command, serve_args, wrapped_command};
 use super::process::{http_client, url_if_ready};
 use super::timeouts::WAIT_TIMEOUT;
@@ -203,8 +204,7 @@ pub(crate) async fn form_at_level_1(data_dir: &Path) {
 
 /// Creates `photos` if necessary and leases three values from it.
 pub(crate) async fn lease_photos(urls: &[String]) -> Grant {
-    let client = Client::builder().nodes(urls).deadline(WAIT_TIMEOUT);
-    let client = client.build().unwrap();
+    let client = client_builder(urls).build().unwrap();
     let name = "photos".parse().unwrap();
     client
         .create_sequence(&name, &CreateBody::default())

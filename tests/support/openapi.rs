@@ -33,6 +33,26 @@ fn matches_template(template: &str, path: &str) -> bool {
     }
 }
 
+/// Returns the description of a request, if `document` lists it.
+fn find_operation<'d>(document: &'d Value, method: &str, url: &str) -> Option<&'d Value> {
+    let path = url
+        .trim_start_matches("http://")
+        .trim_start_matches("https://");
+    let path = &path[path.find('/').unwrap_or(path.len())..];
+    let path = path.split('?').next().unwrap();
+    let mut paths = document["paths"].as_object().unwrap().iter();
+    let (_, operations) = paths.find(|(template, _)| matches_template(template, path))?;
+    operations.get(method.to_ascii_lowercase())
+}
+
+/// Returns whether a node accepts the parameter `timeout` in this request.
+pub(crate) fn accepts_timeout(method: &str, url: &str) -> bool {
+    let operation = find_operation(&DOCUMENT, method, url);
+    let parameters = operation.and_then(|operation| operation["parameters"].as_array());
+    let mut parameters = parameters.into_iter().flatten();
+    parameters.any(|parameter| resolve_ref(&DOCUMENT, parameter)["name"] == "timeout")
+}
+
 /// Asserts that a node's document describes this response, if it comes from a node.
 pub(crate) fn assert_described(method: &str, url: &str, answer: &HttpResponse) {
     // The agent serves some of the same paths, but sends this header only with a node's grant.
@@ -48,15 +68,7 @@ pub(crate) fn assert_described_in(
     url: &str,
     answer: &HttpResponse,
 ) {
-    let path = url
-        .trim_start_matches("http://")
-        .trim_start_matches("https://");
-    let path = &path[path.find('/').unwrap_or(path.len())..];
-    let path = path.split('?').next().unwrap();
-    let mut paths = document["paths"].as_object().unwrap().iter();
-    let operations = paths.find(|(template, _)| matches_template(template, path));
-    let method = method.to_ascii_lowercase();
-    let Some(operation) = operations.and_then(|(_, operations)| operations.get(&method)) else {
+    let Some(operation) = find_operation(document, method, url) else {
         return;
     };
     let media = answer.headers["content-type"].to_str().unwrap();
@@ -80,7 +92,7 @@ pub(crate) fn assert_described_in(
     };
     assert!(
         is_described,
-        "the document {} does not have {status} {media} {code} for {method} {path}: {:.500}",
+        "the document {} does not have {status} {media} {code} for {method} {url}: {:.500}",
         document["info"]["title"], answer.text
     );
 }

@@ -11,14 +11,42 @@ use serde_json::Value;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 
-use super::timeouts::{STABLE_LEADER, WAIT_TIMEOUT};
+use super::timeouts::{CALL_DEADLINE, STABLE_LEADER, WAIT_TIMEOUT};
 use super::turns::wait_for_turn;
 
 /// These tests mostly wait for their nodes, so two of them can share a core.
 pub(crate) const TESTS_PER_CORE: usize = 2;
 
+const HELP_TEXTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/golden/help");
+
+/// Adds `--timeout` with [`CALL_DEADLINE`] if the subcommand would use the default deadline of a call.
+/// The arguments must start with the subcommand.
+pub(crate) fn with_deadline<S: AsRef<OsStr>>(
+    arguments: impl IntoIterator<Item = S>,
+) -> Vec<OsString> {
+    let arguments = arguments.into_iter().map(|word| word.as_ref().to_owned());
+    let mut arguments: Vec<OsString> = arguments.collect();
+    let words: Vec<_> = arguments.iter().map(|it| it.to_string_lossy()).collect();
+    if words.iter().any(|word| word.starts_with("--timeout")) {
+        return arguments;
+    }
+    let has_default_deadline = |length: &usize| {
+        let file = format!("{HELP_TEXTS}/{}.txt", words[..*length].join("-"));
+        let help = fs::read_to_string(file).unwrap_or_default();
+        // A usage error repeats the given flags, so an incomplete command must get none.
+        let lacks_arguments = words.len() == *length && help.contains("[OPTIONS] <");
+        help.contains("Timeout for a request") && !lacks_arguments
+    };
+    // A subcommand has 1 or 2 words.
+    if let Some(length) = (1..=words.len().min(2)).find(has_default_deadline) {
+        let flag = format!("--timeout={}s", CALL_DEADLINE.as_secs());
+        arguments.insert(length, flag.into());
+    }
+    arguments
+}
+
 /// Builds a `highwater` command with these arguments. `serve` gets a stable leader, which
-/// `--election-timeout-ms` overrides.
+/// `--election-timeout-ms` overrides. Other subcommands get [the tests' deadline](with_deadline).
 pub(crate) fn highwater_command<S: AsRef<OsStr>>(
     arguments: impl IntoIterator<Item = S>,
 ) -> Command {
@@ -35,7 +63,7 @@ pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
     let mut command = Command::from(isolated_command(os_args[0]));
     command
         .args(&os_args[1..])
-        .args(arguments)
+        .args(with_deadline(arguments))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

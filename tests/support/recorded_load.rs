@@ -9,7 +9,7 @@ use highwater::history::{GapRule, Line, Mark, Operation, Report, Verdict};
 use highwater_harness::RecordedRun;
 use tokio::time::sleep;
 
-use super::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
+use super::timeouts::{CALL_DEADLINE, POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// Workers that lease from one sequence and record their history.
 pub(crate) struct RecordedLoad {
@@ -47,17 +47,20 @@ impl RecordedLoad {
         }
     }
 
-    /// Creates a worker that records into this history. The nodes at `urls` have consecutive ids
-    /// from `first_node`.
+    /// Creates a worker with the tests' deadline that records into this history. The nodes at `urls`
+    /// have consecutive ids from `first_node`.
     pub(crate) fn worker(&self, name: String, first_node: u64, urls: &[String]) -> Worker {
-        let worker = self.run.worker(name, first_node, urls, &self.sequence);
+        let nodes = (first_node, urls);
+        let run = &self.run;
+        let worker = run.worker_with_deadline(name, nodes, &self.sequence, CALL_DEADLINE);
         worker.unwrap()
     }
 
-    /// Starts a [`Self::worker`] that runs until it is stopped.
+    /// Starts a worker that runs until it is stopped. Its deadline is short, so that it stops soon
+    /// even if its nodes are down. The test must therefore tolerate its failed leases.
     pub(crate) fn add(&self, name: String, first_node: u64, urls: &[String]) {
-        let worker = self.worker(name, first_node, urls);
-        self.run.spawn(worker.run(self.run.stop_token()));
+        let worker = self.run.worker(name, first_node, urls, &self.sequence);
+        self.run.spawn(worker.unwrap().run(self.run.stop_token()));
     }
 
     /// Returns the number of grants so far.

@@ -31,6 +31,7 @@ mod support {
     pub(crate) mod backup;
     pub(crate) mod browser;
     pub(crate) mod cli;
+    pub(crate) mod client;
     pub(crate) mod cluster;
     pub(crate) mod command;
     pub(crate) mod convergence;

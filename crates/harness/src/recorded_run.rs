@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use highwater_client::{Client, ClientBuilder, Grant, Run};
 use highwater_common::sequence::{RangeCount, SequenceName, TimeLayout};
@@ -94,6 +95,21 @@ impl RecordedRun {
         Worker::with_client(name, (first_node, client), sequence, &self.lines)
     }
 
+    /// Creates a [worker](Self::worker) whose calls have this deadline.
+    ///
+    /// # Errors
+    /// Returns [`HarnessError::Client`] if the client cannot be built.
+    pub fn worker_with_deadline(
+        &self,
+        name: String,
+        (first_node, urls): (u64, &[String]),
+        sequence: &SequenceName,
+        deadline: Duration,
+    ) -> Result<Worker, HarnessError> {
+        let client = self.client.clone().nodes(urls).deadline(deadline);
+        Worker::with_own_deadline(name, (first_node, client), sequence, &self.lines)
+    }
+
     /// Creates each sequence and records its initial read. `step` describes a failure to create one.
     pub(crate) async fn create_sequences(
         &self,
@@ -127,7 +143,8 @@ impl RecordedRun {
         urls: &[String],
         sequence: &SequenceName,
     ) -> Result<(), HarnessError> {
-        let first = self.worker("first".to_owned(), 1, urls, sequence)?;
+        let name = "first".to_owned();
+        let first = self.worker_with_deadline(name, (1, urls), sequence, READY_TIMEOUT)?;
         let step = "cannot read the initial high-water mark";
         first.read().await.map_err(HarnessError::call(step))?;
         Ok(())

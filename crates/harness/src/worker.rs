@@ -63,10 +63,18 @@ impl Worker {
         sequence: &SequenceName,
         lines: &mpsc::Sender<Line>,
     ) -> Result<Self, HarnessError> {
-        let client = client
-            .deadline(LEASE_DEADLINE)
-            .spread(Spread::RoundRobin)
-            .build()?;
+        let client = client.deadline(LEASE_DEADLINE);
+        Self::with_own_deadline(name, (first_node, client), sequence, lines)
+    }
+
+    /// Creates a worker that keeps the deadline of the client builder.
+    pub(crate) fn with_own_deadline(
+        name: String,
+        (first_node, client): (u64, ClientBuilder),
+        sequence: &SequenceName,
+        lines: &mpsc::Sender<Line>,
+    ) -> Result<Self, HarnessError> {
+        let client = client.spread(Spread::RoundRobin).build()?;
         Ok(Self {
             name,
             client,

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use highwater::SequenceName;
 use highwater::chaos::{ClusterSize, Connection, LocalCluster};
-use highwater::client::Client;
 use highwater::wire::{ClusterBody, GrantBody, Number, SequenceBody, SequencesBody};
 use serde_json::json;
 use tokio::task::JoinSet;
@@ -22,7 +21,9 @@ use tokio::time::{sleep, timeout};
 
 use self::load::{Length, Load};
 use self::samples::{NodeSample, Sample, levels_off, series, snapshots, table};
+use crate::support::client::client_builder;
 use crate::support::settings::{program, setting};
+use crate::support::timeouts::CALL_DEADLINE;
 use crate::support::wait::wait_until;
 use crate::test_cluster::wait_for_convergence;
 
@@ -54,9 +55,10 @@ const LOG_ENTRIES_MAX: u64 = 16_000;
 const LOG_BYTES_MAX: u64 = 160 * 1024 * 1024;
 
 async fn request(url: &str, method: &str, path: &str) -> (u16, Vec<u8>) {
+    let path = format!("{path}?timeout={}s", CALL_DEADLINE.as_secs());
     let asked = async {
         let mut connection = Connection::open(url).await.unwrap();
-        connection.ask(method, path, "").await.unwrap()
+        connection.ask(method, &path, "").await.unwrap()
     };
     let answer = timeout(WAIT_TIMEOUT, asked).await.unwrap();
     (answer.status, answer.body)
@@ -289,7 +291,7 @@ async fn memory_disk_and_log_level_off_and_every_value_is_granted_once() {
     cluster.start_all().unwrap();
     cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
     let url = cluster.urls().remove(0);
-    let client = Client::builder().nodes([&url]).build().unwrap();
+    let client = client_builder([&url]).build().unwrap();
     let names = (0..SEQUENCES).map(|number| format!("soak.sequence-{number:02}"));
     let names: Vec<SequenceName> = names.map(|name| name.parse().unwrap()).collect();
     for name in &names {

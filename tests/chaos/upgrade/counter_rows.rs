@@ -23,7 +23,7 @@ async fn receive(stream: &mut TcpStream) -> Vec<u8> {
 /// Increments a row at this node. Returns an id below 251, or the error.
 async fn increment(fixture: &TestCluster, node: u64, key: &str) -> Result<u8, String> {
     // A linearizable read brings the node's table up to date.
-    request(&fixture.url(node), "GET", "/v1/sequences", "").await;
+    request(&fixture.url(node), "GET", "/v1/sequences?timeout=50s", "").await;
     let ready = fixture.cluster.data_dir(node).unwrap().join("ready.json");
     let ready: Value = serde_json::from_slice(&fs::read(ready).unwrap()).unwrap();
     let mut stream = TcpStream::connect(ready["mysql"].as_str().unwrap())

@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::load::{CACHED, PLAIN, lease, start_workers};
 use super::older;
+use crate::support::client::client_builder;
 use crate::support::settings::program;
 use crate::support::timeouts::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::test_cluster::{TestCluster, wait_for_convergence};
@@ -30,8 +31,8 @@ fn body<T: DeserializeOwned>(value: Value) -> T {
 }
 
 fn client(fixture: &TestCluster, token: TokenSecret) -> Client {
-    let builder = Client::builder().nodes(fixture.cluster.urls()).token(token);
-    let builder = builder.spread(Spread::RoundRobin).deadline(WAIT_TIMEOUT);
+    let builder = client_builder(fixture.cluster.urls()).token(token);
+    let builder = builder.spread(Spread::RoundRobin);
     builder.build().unwrap()
 }
 

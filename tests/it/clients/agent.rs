@@ -17,7 +17,8 @@ use tokio::time::timeout;
 
 use crate::support::agent::Agent;
 use crate::support::cluster::{
-    HttpResponse, WAIT_TIMEOUT, client, create_sequence, program, send, start_cluster,
+    HttpResponse, WAIT_TIMEOUT, client, create_sequence, program, send, send_unchanged,
+    start_cluster,
 };
 use crate::support::node::{
     assert_fails_with, highwater_command, run_to_exit, usage_failure, wait_for,
@@ -36,7 +37,8 @@ impl Agent {
     /// Sends a request, and checks the response against the agent's OpenAPI document.
     async fn send(&self, method: &str, path: &str, body: &str, headers: &[&str]) -> HttpResponse {
         let url = format!("{}{path}", self.address);
-        let response = send(method, &url, body, headers).await;
+        // The agent has its own deadline, which a timeout in the URL would replace.
+        let response = send_unchanged(method, &url, body, headers).await;
         assert_described_in(&AGENT_DOCUMENT, method, &url, &response);
         response
     }
@@ -475,7 +477,8 @@ async fn request_with_its_own_timeout_reports_the_quota_that_delayed_it() {
 async fn long_timeout_parameter_outlasts_the_deadline() {
     let directory = tempdir().unwrap();
     let mut cluster = one_node(directory.path()).await;
-    let agent = Agent::for_cluster(&cluster).await;
+    let arguments = ["--listen", "127.0.0.1:0", "--timeout", "2s"];
+    let agent = Agent::start(&cluster.urls(), &arguments).await;
     cluster.kill(&[1]).await.unwrap();
     let restart = async {
         // These requests start after the others, and fail at the agent's deadline.
@@ -517,13 +520,16 @@ async fn served_document_is_the_checked_in_one_and_lists_every_route() {
 async fn serves_buffer_during_outage_then_fails_and_recovers() {
     let directory = tempdir().unwrap();
     let mut cluster = one_node(directory.path()).await;
-    let agent = Agent::for_cluster(&cluster).await;
-    let mut all = agent.next("p", 10).await;
+    // The call during the outage fails at this deadline, so the first call needs a longer one.
+    let arguments = ["--listen", "127.0.0.1:0", "--timeout", "2s"];
+    let agent = Agent::start(&cluster.urls(), &arguments).await;
+    let first = agent.post("p/next?timeout=60s", "", TEXT).await;
+    let mut all = vec![first.text.trim().parse().expect(&first.text)];
     cluster.kill(&[1]).await.unwrap();
     // This query ends the idle connections. A refill that is sent on one has an unknown outcome.
     assert_eq!(agent.ready().await.json()["cluster_reachable"], false);
 
-    all.extend(agent.next("p", 90).await);
+    all.extend(agent.next("p", 99).await);
 
     let ready = agent.ready().await;
     assert_eq!(ready.status, 503, "{}", ready.text);

@@ -15,13 +15,14 @@ use std::{process, thread};
 
 use fork::Fork;
 use highwater::RangeCount;
-use highwater::client::{Client, DEADLINE_MAX, IdempotencyKey, NextError};
+use highwater::client::{Client, IdempotencyKey, NextError};
 use highwater::wire::CreateBody;
 use highwater_common::isolation::enter_own_process;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
+use crate::support::client::client_builder;
 use crate::support::cluster::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::support::node::{Node, serve_args, wait_until_ready};
 
@@ -46,8 +47,7 @@ impl Parent {
             let node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
             let url = wait_until_ready(&data_dir).await;
             // Two entries, so that each child also runs the cluster check.
-            let client = Client::builder().nodes([&url, &url]);
-            let client = client.deadline(DEADLINE_MAX).build().unwrap();
+            let client = client_builder([&url, &url]).build().unwrap();
             let name = "photos".parse().unwrap();
             let settings = CreateBody::default();
             client.create_sequence(&name, &settings).await.unwrap();

@@ -2,7 +2,6 @@
 //! the sequence.
 
 use std::path::Path;
-use std::time::Duration;
 
 use highwater::client::{Client, ClientBuilder, Run};
 use highwater::wire::{AlterBody, CreateBody, ImportBody};
@@ -11,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tempfile::tempdir;
 
+use crate::support::client::client_builder;
 use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
 
 /// A node that requires tokens.
@@ -26,8 +26,7 @@ fn body<B: DeserializeOwned>(json: Value) -> B {
 
 /// The URL is listed twice, so that the cluster check runs with the client's token.
 fn builder(url: &str) -> ClientBuilder {
-    let builder = Client::builder().nodes([url, url]);
-    builder.deadline(Duration::from_secs(30))
+    client_builder([url, url])
 }
 
 impl Server {

@@ -14,13 +14,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::support::client::client_builder;
 use crate::support::cluster::{WAIT_TIMEOUT, bootstrap, program};
 
 /// Returns a client of a new proxy, which runs in `tasks`. The node never receives the first attempt
 /// to create a sequence.
 async fn client_behind_proxy(node_url: &str, tasks: &mut JoinSet<()>) -> Client {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let builder = Client::builder().nodes([listener.local_addr().unwrap().to_string()]);
+    let builder = client_builder([listener.local_addr().unwrap().to_string()]);
     let address = node_url.strip_prefix("http://").unwrap().to_owned();
     let has_hung = Arc::new(AtomicBool::new(false));
     tasks.spawn(async move {

@@ -17,6 +17,7 @@ use tokio::net::UnixDatagram;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::support::client::client_builder;
 use crate::support::cluster::WAIT_TIMEOUT;
 use crate::support::node::{
     Node, cluster_file, highwater_command, run_to_exit, wait_until, wrapped_command,
@@ -108,8 +109,7 @@ impl Machine {
     fn client(&self) -> Client {
         let url = format!("https://{}", self.ports[0].address());
         let credentials = self.root.join("credentials");
-        let client = Client::builder()
-            .nodes([url])
+        let client = client_builder([url])
             .ca_certificate(credentials.join("ca.crt"))
             .token_file(credentials.join("admin.token"));
         client.build().unwrap()

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use highwater::chaos::ClaimedPort;
-use highwater::client::{Client, ClientBuilder, NextError};
+use highwater::client::{ClientBuilder, NextError};
 
-use crate::support::cluster::WAIT_TIMEOUT;
+use crate::support::client::client_builder;
 use crate::support::examples::{Example, examples, run};
 use crate::support::manual::read_page;
 use crate::support::node::{populated_data_dir, start_on_ports, wait_until_ready};
@@ -39,7 +39,7 @@ fn cluster_id(status: &str) -> &str {
 }
 
 fn client(url: &str) -> ClientBuilder {
-    Client::builder().nodes([url]).deadline(WAIT_TIMEOUT)
+    client_builder([url])
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,6 +10,7 @@ use highwater_common::isolation::enter_own_process_with_many_files;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::support::client::client_builder;
 use crate::support::cluster::{self, follower_url, send, three_nodes, three_nodes_with};
 
 /// 2^53 − 1, and 2^64 − 1.
@@ -105,7 +106,7 @@ fn number(value: &Value) -> u64 {
 /// Returns a client that uses only this node.
 fn single_node_client(cluster: &LocalCluster, node: usize) -> Client {
     let url = cluster.urls().remove(node);
-    Client::builder().nodes([url]).build().unwrap()
+    client_builder([url]).build().unwrap()
 }
 
 // Range bounds are inclusive, no value is skipped or granted twice, and an empty lease is rejected.

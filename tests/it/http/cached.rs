@@ -101,7 +101,7 @@ async fn concurrent_leases_spanning_many_windows_do_not_overlap() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
     create_cached_sequence(&cluster, 200).await;
-    let client = std::sync::Arc::new(cluster::patient_client(&cluster));
+    let client = std::sync::Arc::new(cluster::client(&cluster));
     let sequence: highwater::SequenceName = "p".parse().unwrap();
 
     let mut leases = tokio::task::JoinSet::new();

@@ -8,7 +8,7 @@ use std::process::Output;
 use std::time::Instant;
 
 use highwater::chaos::{FlowFault, LocalCluster, Proxy};
-use highwater::client::{Client, ClientError};
+use highwater::client::ClientError;
 use highwater::wire::{ImportBody, ImportResult};
 use highwater::{IMPORT_PARTS_MAX, NAME_LENGTH_MAX, RangeCount, SequenceName};
 use highwater_common::isolation::isolated_command;
@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::support::cli::{CliOutput, highwater, highwater_with_stdin};
+use crate::support::client::client_builder;
 use crate::support::cluster::{
     WAIT_TIMEOUT, client, follower_url, send, three_nodes, wait_for_convergence,
     wait_for_leader_change,
@@ -511,8 +512,7 @@ async fn concurrent_leases_start_above_imported_mark() {
         .zip(fixture.cluster.urls().iter().cycle())
     {
         // A client with several nodes abandons a slow attempt, whose outcome is then unknown.
-        let client = Client::builder().nodes([url]).deadline(WAIT_TIMEOUT);
-        let client = client.build().unwrap();
+        let client = client_builder([url]).build().unwrap();
         workers.spawn(async move {
             let deadline = Instant::now() + WAIT_TIMEOUT;
             loop {
@@ -655,7 +655,7 @@ async fn invalid_import_is_rejected_atomically_with_position() {
 #[tokio::test]
 async fn rust_client_imports_and_reports_errors() {
     let fixture = Fixture::start().await;
-    let client = Client::builder().nodes([&fixture.url]).build().unwrap();
+    let client = client_builder([&fixture.url]).build().unwrap();
     let mut bodies = vec![ImportBody::new("p", 5), ImportBody::new("q", u64::MAX)];
 
     let answers = client.import(&bodies).await.unwrap();

@@ -8,9 +8,7 @@ use highwater::wire::CreateBody;
 use serde_json::{Value, json};
 
 use crate::support::cli::highwater;
-use crate::support::cluster::{
-    HttpResponse, patient_client, send, three_nodes, wait_for_convergence,
-};
+use crate::support::cluster::{HttpResponse, client, send, three_nodes, wait_for_convergence};
 use crate::support::protocols::Server;
 use crate::support::socket::Socket;
 
@@ -267,7 +265,7 @@ async fn redis_leaf_and_tinyid_return_ids_with_the_current_time() {
 async fn buffer_serves_ordered_ids_and_replicas_agree() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
-    let client = patient_client(&cluster);
+    let client = client(&cluster);
     let name = "s".parse().unwrap();
     let changes = client.changes(Run::Real).with_time(JS);
     changes

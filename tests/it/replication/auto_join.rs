@@ -12,6 +12,7 @@ use tempfile::TempDir;
 
 use crate::support::backup::{back_up_directory, run_restore};
 use crate::support::cli::{CliOutput, highwater};
+use crate::support::client::client_builder;
 use crate::support::cluster::FAST_ELECTIONS;
 use crate::support::node::{Node, lease_photos, os_args, wait_until, with_args};
 use crate::support::process::http_client;
@@ -290,8 +291,7 @@ async fn node_that_lost_its_data_replaces_its_predecessors() {
         "peer": pods.peer(0),
         "feature_level_max": 5,
     });
-    let client = highwater::client::Client::builder().nodes([pods.url(1)]);
-    let client = client.build().unwrap();
+    let client = client_builder([pods.url(1)]).build().unwrap();
     let learner = serde_json::from_value(learner).unwrap();
     assert_eq!(client.members().admit(&learner).await.unwrap().id, 4);
     assert_eq!(pods.init(0).exit, 0);

@@ -9,9 +9,10 @@ use std::path::PathBuf;
 
 use highwater::RangeCount;
 use highwater::chaos::ClaimedPort;
-use highwater::client::{Client, DEADLINE_MAX, Grant};
+use highwater::client::{Client, Grant};
 use rustix::process::Signal;
 
+use crate::support::client::client_builder;
 use crate::support::cluster::{FAST_ELECTIONS, send, wait_for_readyz, wait_until_replicated};
 use crate::support::files::copy_tree;
 use crate::support::node::{
@@ -127,8 +128,7 @@ impl Site {
     }
 
     fn client(&self, id: u64) -> Client {
-        let builder = Client::builder().nodes([self.url(id)]);
-        builder.deadline(DEADLINE_MAX).build().unwrap()
+        client_builder([self.url(id)]).build().unwrap()
     }
 
     async fn lease(&self, id: u64, count: u64) -> Grant {

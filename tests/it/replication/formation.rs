@@ -105,7 +105,7 @@ async fn wiped_node_exits_even_if_it_starts_first() {
             "{line}"
         );
         // The other two nodes are a quorum and stay available.
-        let client = cluster::patient_client(&cluster);
+        let client = cluster::client(&cluster);
         let after = client.lease(&sequence, RangeCount::ONE).await.unwrap();
         assert_eq!(after.first(), before.last() + 1);
         assert!(formed.contains(after.cluster()));

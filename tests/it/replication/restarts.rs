@@ -8,6 +8,7 @@ use highwater::chaos::ClusterSize;
 use highwater::client::{Client, ClientError, Consistency, Grant};
 use highwater::{RangeCount, SequenceName};
 
+use crate::support::client::client_builder;
 use crate::support::cluster::{
     self, FAST_ELECTIONS, WAIT_TIMEOUT, program, rounds, start_cluster,
     three_nodes_with_fast_elections, wait_for_convergence,
@@ -139,7 +140,7 @@ async fn rolling_restarts_apply_nothing_twice_and_keep_idle_marks() {
     assert_eq!(sum, 500_500);
     wait_for_convergence(&cluster.urls()[0]).await;
     for url in cluster.urls() {
-        let node = Client::builder().nodes([url]).build().unwrap();
+        let node = client_builder([url]).build().unwrap();
         for consistency in [Consistency::Local, Consistency::Linearizable] {
             let shown = node.reads(consistency).sequence(&busy).await.unwrap();
             let high = shown.high.unwrap().get().unwrap();

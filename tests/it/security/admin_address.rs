@@ -54,7 +54,9 @@ async fn admin_endpoints_are_served_only_on_admin_address() {
         connections.push(connection);
     }
     let mut worker = Connection::open(&workers).await.unwrap();
-    let lease = worker.ask("POST", "/v1/sequences/p/leases", "").await;
+    let lease = worker
+        .ask("POST", "/v1/sequences/p/leases?timeout=50s", "")
+        .await;
     assert_eq!(lease.unwrap().status, 201);
     let oldest = tokio::time::timeout(WAIT_TIMEOUT, connections[0].receive()).await;
     assert!(

@@ -176,7 +176,7 @@ async fn leader_changes_and_rejected_peers_are_logged() {
 
     cluster.kill(&[gone]).await.unwrap();
     wait_for_leader_change(&mut cluster, gone).await;
-    let client = cluster::patient_client(&cluster);
+    let client = cluster::client(&cluster);
     client.members().remove(gone).await.unwrap();
     cluster.start(&[gone]).unwrap();
 

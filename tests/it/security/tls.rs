@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::agent::Agent;
 use crate::support::cli::highwater;
+use crate::support::client::client_builder;
 use crate::support::cluster::{WAIT_TIMEOUT, bootstrap, program, send};
 use crate::support::examples::{assert_prints, console_examples};
 use crate::support::manual::read_page;
@@ -176,9 +177,8 @@ impl SecuredCluster {
 }
 
 fn client(urls: Vec<String>, authorities: &str) -> Client {
-    let nodes = Client::builder().nodes(urls).ca_certificate(authorities);
-    // An election may be slow on a busy machine, which is not an error.
-    nodes.deadline(WAIT_TIMEOUT).build().unwrap()
+    let nodes = client_builder(urls).ca_certificate(authorities);
+    nodes.build().unwrap()
 }
 
 /// Kills the leader, and asserts that a single client sees only a delay.

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::support::backup::run_restore;
 use crate::support::cli::{CliOutput, highwater};
+use crate::support::client::client_builder;
 use crate::support::cluster::{
     FAST_ELECTIONS, HttpResponse, WAIT_TIMEOUT, bootstrap, program, send,
 };
@@ -778,7 +779,7 @@ async fn rotation_under_load_causes_no_client_errors() {
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let mut workers = tokio::task::JoinSet::new();
     for _ in 0..4 {
-        let builder = highwater::client::Client::builder().nodes(guarded.cluster.urls());
+        let builder = client_builder(guarded.cluster.urls());
         let builder = builder.spread(highwater::client::Spread::RoundRobin);
         let client = builder.token_file(&file).build().unwrap();
         let stopped = stopped.clone();

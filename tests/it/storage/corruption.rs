@@ -17,6 +17,7 @@ use tokio::task::JoinSet;
 
 use self::corrupter::{Corruption, CorruptionKind, corruption_count, seeded_rng};
 use crate::lone::{SingleNode, StartOutcome};
+use crate::support::cluster::url_with_deadline;
 use crate::support::expected_state::ExpectedState;
 use crate::support::files::copy_tree;
 use crate::support::process::http_client;
@@ -67,9 +68,10 @@ async fn lease(node: &SingleNode, leases: u64, owed: &mut ExpectedState) {
     for number in 0..leases {
         let sequence = format!("s{}", number % 3);
         let url = format!("{}/v1/sequences/{sequence}", node.api);
-        let created = http.put(&url).json(&json!({})).send().await.unwrap();
+        let create = http.put(url_with_deadline("PUT", &url));
+        let created = create.json(&json!({})).send().await.unwrap();
         assert!(created.status().is_success());
-        let lease = http.post(format!("{url}/leases"));
+        let lease = http.post(url_with_deadline("POST", &format!("{url}/leases")));
         let answer = lease.json(&json!({ "count": 1 + number % 7 })).send();
         let grant: Value = answer.await.unwrap().json().await.unwrap();
         let last = grant["last"].as_u64().unwrap();

@@ -14,6 +14,7 @@ use super::inspect::inspect_json;
 use crate::support::backup::take_backup;
 use crate::support::backup::{back_up_directory, run_restore};
 use crate::support::cli::highwater;
+use crate::support::client::client_builder;
 use crate::support::cluster::{send, three_nodes};
 use crate::support::files::copy_tree;
 use crate::support::node::{
@@ -179,7 +180,7 @@ async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
         assert_eq!(wait_until_ready(&at(name)).await, url);
         node
     };
-    let client = Client::builder().nodes([&url]).build().unwrap();
+    let client = client_builder([&url]).build().unwrap();
     let file = at("photos.backup");
 
     // The old cluster grants after the backup.
@@ -218,7 +219,7 @@ async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     assert!(node.terminate().await.success());
 
     // A client of the old epoch also rejects a newly bootstrapped cluster.
-    let other = Client::builder().nodes([&url]).build().unwrap();
+    let other = client_builder([&url]).build().unwrap();
     let node = start("old").await;
     let old = lease_or_fence_reason(&other).await.unwrap();
     assert!(node.terminate().await.success());
@@ -452,7 +453,7 @@ async fn separately_restored_nodes_do_not_form_one_cluster() {
         urls.push(url);
     }
     // A client rejects a node list that mixes both clusters.
-    let client = Client::builder().nodes(urls).build().unwrap();
+    let client = client_builder(urls).build().unwrap();
     let rejected = client.lease(&photos(), RangeCount::ONE).await.unwrap_err();
     assert_eq!(rejected.problem().unwrap().code, "cluster_mismatch");
     for node in nodes {
@@ -467,7 +468,7 @@ async fn most_recent_directory_restores_cluster_after_quorum_loss() {
     fs::create_dir(at("cluster")).unwrap();
     let mut cluster = three_nodes(&at("cluster")).await;
     let grant = lease_photos(&cluster.urls()).await;
-    let client = Client::builder().nodes(cluster.urls()).build().unwrap();
+    let client = client_builder(cluster.urls()).build().unwrap();
     for _ in 0..20 {
         client
             .lease(&photos(), RangeCount::constant(7))

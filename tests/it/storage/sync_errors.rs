@@ -14,6 +14,7 @@ use highwater::wire::ProblemOutcome;
 use highwater::{RangeCount, SequenceName};
 use tokio::time::timeout;
 
+use crate::support::client::client_builder;
 use crate::support::cluster::{
     self, FAST_ELECTIONS, NodeExit, WAIT_TIMEOUT, send, start_cluster, three_nodes_with,
     wait_for_leader_change, wait_for_node_exit, wait_for_readyz, wait_until_replicated,
@@ -62,7 +63,7 @@ async fn start_single_node(faults: &FaultInjector, directory: &Path) -> LocalClu
 
 /// Returns a client for a single node whose failure loses a lease.
 fn impatient_client(cluster: &LocalCluster) -> Client {
-    let builder = Client::builder().nodes(cluster.urls());
+    let builder = client_builder(cluster.urls());
     builder.deadline(LEASE_DEADLINE).build().unwrap()
 }
 

@@ -3,11 +3,13 @@
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use highwater::RangeCount;
 use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
 use highwater_common::isolation::isolated_command;
 
+use crate::support::client::client_builder;
 use crate::support::cluster;
 use crate::support::timeouts::STABLE_LEADER;
 
@@ -73,8 +75,9 @@ async fn cluster_script_starts_kills_restarts_and_stops_nodes() {
         assert!(status.contains(word), "{status}");
     }
     // The first client may still hold a connection, on which a request has an unknown outcome.
+    let impatient = client_builder(cluster.urls()).deadline(Duration::from_secs(5));
     assert_eq!(
-        cluster::client(&cluster)
+        (impatient.build().unwrap())
             .lease(&sequence, RangeCount::ONE)
             .await
             .unwrap_err()
