@@ -1,16 +1,18 @@
 //! Tests of the status page in a real browser, against a real cluster.
 
 use highwater::RangeCount;
-use highwater_common::health::{LAG_MAX, Members};
+use highwater_common::health::judge;
 use highwater_common::wire::ClusterStatusBody;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
+use crate::support::backup::{run_restore, take_backup};
 use crate::support::browser::Page;
+use crate::support::cli::highwater;
 use crate::support::cluster::{
     self, WAIT_TIMEOUT, create_sequence, program, send, three_nodes, three_nodes_with,
 };
-use crate::support::node::{Node, serve_args, wait_until, wait_until_ready};
+use crate::support::node::{Node, serve_args, wait_for, wait_until, wait_until_ready};
 
 #[tokio::test]
 #[ignore = "needs Chromium: run scripts/test-release"]
@@ -135,14 +137,16 @@ async fn page_reports_lost_quorum() {
 
     cluster.kill(&gone).await.unwrap();
 
-    let lost = "Quorum lost: 2 of 3 voters are unreachable";
-    page.wait_for("#outage", |text| text.starts_with(lost))
+    let lost = format!("Node {own} cannot grant ids: quorum lost: 1 of 3 voters available");
+    page.wait_for("#outage", |text| text.starts_with(&lost))
         .await;
     assert_eq!(page.text("#health").await, "Quorum lost");
     assert_eq!(page.text("#leader .answer").await, "No leader");
     assert_eq!(page.text("#loss .answer").await, "Quorum lost");
     assert_eq!(page.text("#disk .answer").await, "1 of 3 healthy");
     for node in gone {
+        let problem = format!("Node {node} is unreachable.");
+        assert!(page.text("#problems").await.contains(&problem));
         let cell = |column| format!("#members tr:nth-child({node}) td:nth-child({column})");
         assert_eq!(page.text(&cell(2)).await, "Unreachable");
         assert_eq!(page.text(&cell(4)).await, "Unknown");
@@ -163,7 +167,6 @@ async fn page_marks_a_leader_without_a_quorum_as_status_does() {
     let role = format!("#members tr:nth-child({leader}) .role");
     let mut page = Page::open(&url).await;
     page.wait_for(&role, |text| text == "Leader").await;
-    assert_page_counts_voters_as_the_node_does(&mut page, &url).await;
 
     let followers = [leader % 3 + 1, (leader + 1) % 3 + 1];
     cluster.kill(&followers).await.unwrap();
@@ -181,57 +184,111 @@ async fn page_names_a_node_that_its_peers_cannot_reach() {
     let mut page = Page::open(&url).await;
     page.wait_for("#health", |text| text == "Healthy").await;
 
-    // The page's next request gets the real status with a failed connection and a warning added.
-    let script = "{ const real = window.fetch; window.fetch = async (...request) => { \
-        const response = await real(...request); \
-        if (!response.url.endsWith('/v1/cluster')) return response; \
-        const peer_connection_failures = [{ node: 1, unreachable_from: [2, 3] }]; \
-        const host_warnings = [{ node: 2, source: 'threads', message: 'no threads' }]; \
-        return Response.json({ ...await response.json(), peer_connection_failures, host_warnings }); }; }";
-    page.run(script).await;
+    let mut status = wait_for_healthy_status(&url).await;
+    status["peer_connection_failures"] = json!([{"node": 2, "unreachable_from": [1, 3]}]);
+    status["host_warnings"] = json!([{"node": 2, "source": "threads", "message": "no threads"}]);
+    let parsed: ClusterStatusBody = serde_json::from_value(status.clone()).unwrap();
+    status["health"] = json!(judge(&parsed));
+    mock_status(&mut page, &status).await;
 
-    let named = |text: &str| text == "Nodes 2, 3 cannot connect to node 1.";
-    page.wait_for("#loss .detail", named).await;
-    let warned = |text: &str| text == "Node 2: no threads.";
-    page.wait_for("#host-warnings", warned).await;
-    page.wait_for("#health", |text| text == "Degraded").await;
+    let named = "Nodes 1, 3 cannot connect to node 2.";
+    page.wait_for("#loss .detail", |text| text.contains(named))
+        .await;
+    let problems = format!("Node 2: no threads. {named}");
+    assert_eq!(page.text("#problems").await, problems);
+    assert_eq!(page.text("#health").await, "Degraded");
 }
 
-/// Compares the page's copy of the rule for available voters with the original, on each side of
-/// each threshold.
-async fn assert_page_counts_voters_as_the_node_does(page: &mut Page, url: &str) {
-    let status = send("GET", &format!("{url}/v1/cluster"), "", &[]).await;
-    for (field, value, retained) in [
-        ("reachable", json!(false), 9),
-        ("disk", json!("stuck"), 9),
-        ("disk", json!("full"), 9),
-        ("lag", Value::Null, 9),
-        ("lag", json!(9), 9),
-        ("lag", json!(10), 9),
-        ("lag", json!(LAG_MAX), 2 * LAG_MAX),
-        ("lag", json!(LAG_MAX + 1), 2 * LAG_MAX),
-        ("stalled_members", Value::Null, 9),
-        ("lagging_members", Value::Null, 9),
-    ] {
-        let mut body: Value = serde_json::from_str(&status.text).unwrap();
-        for member in body["members"].as_array_mut().unwrap() {
-            member["lag"] = json!(0);
-            member["log_entries"] = json!(retained);
-            if member["role"] == "follower" {
-                member[field] = value.clone();
-            }
-        }
-        if field.ends_with("_members") {
-            body[field] = json!([1, 2, 3]);
-        }
-        let parsed: ClusterStatusBody = serde_json::from_value(body.clone()).unwrap();
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn page_reports_a_pending_restore_as_status_does() {
+    let directory = tempfile::tempdir().unwrap();
+    let at = |name| directory.path().join(name);
+    let old = Node::start(&at("old.log"), serve_args(&at("old")));
+    take_backup(&wait_until_ready(&at("old")).await, &at("backup"));
+    drop(old);
+    let restored = run_restore(&at("backup"), &at("new"), &["--advance-by", "1000"]);
+    assert_eq!(restored.exit, 0, "{}", restored.err);
+    let _new = Node::start(&at("new.log"), serve_args(&at("new")));
+    let url = wait_until_ready(&at("new")).await;
 
-        let script = format!("import('/page/summary.js').then(it => it.health({body})[1])");
-        let is_lost = page.run(&script).await == "Quorum lost";
+    let mut page = Page::open(&url).await;
 
-        let has_quorum = Members::of(&parsed).voters().has_quorum();
-        assert_eq!(is_lost, !has_quorum, "{field}: {value}");
+    let check = highwater(&["status", "--check", "--url", &url]);
+    assert_eq!(check.out, "degraded: a restore is pending\n");
+    let badge = page.wait_for("#health", |text| !text.is_empty()).await;
+    assert_eq!(badge, "Degraded");
+    assert_eq!(page.text("#problems").await, "A restore is pending.");
+
+    let finish = format!("{url}/v1/cluster/finish-restore");
+    let finished = send("POST", &finish, "", &[]).await;
+    assert_eq!(finished.status, 200, "{}", finished.text);
+
+    page.wait_for("#health", |text| text == "Healthy").await;
+    assert_eq!(page.text("#problems").await, "");
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn page_has_no_verdict_of_its_own() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = three_nodes(directory.path()).await;
+    let url = cluster.url(1).unwrap();
+    let mut page = Page::open(&url).await;
+    page.wait_for("#health", |text| text == "Healthy").await;
+    let mut status = wait_for_healthy_status(&url).await;
+
+    // Neither a slow disk nor a late reply of the leader changes the node's verdict.
+    status["members"][0]["sync_ms"] = json!(500);
+    for member in status["members"].as_array_mut().unwrap() {
+        member["reachable"] = Value::Null;
+        member["lag"] = Value::Null;
+        member["match_index"] = Value::Null;
     }
+    mock_status(&mut page, &status).await;
+    page.wait_for("#disk .answer", |text| text == "Slow").await;
+    assert_eq!(page.text("#health").await, "Healthy");
+    assert!(!page.text("#members").await.contains("Unreachable"));
+
+    // A newer node reports a kind of problem that this page does not know.
+    status["health"]["verdict"] = json!("unavailable");
+    status["health"]["problems"] = json!([{"kind": "flood", "message": "the rack is flooded"}]);
+    mock_status(&mut page, &status).await;
+    page.wait_for("#health", |text| text == "Unavailable").await;
+    let outage = "Node 1 cannot grant ids: the rack is flooded.";
+    assert_eq!(page.text("#outage").await, outage);
+
+    // An older node behind the same load balancer reports no verdict.
+    status.as_object_mut().unwrap().remove("health");
+    mock_status(&mut page, &status).await;
+    page.wait_for("#health", |text| text == "Health unknown")
+        .await;
+    assert_eq!(page.text("#outage").await, "");
+    assert!(page.text("#problems").await.contains("older version"));
+    assert_eq!(page.text("#loss .answer").await, "1 node can fail");
+    assert!(page.text("#members").await.contains("Leader"));
+    assert_eq!(page.errors, [Value::Null; 0]);
+}
+
+/// Waits until the node reports a healthy cluster, and returns that status.
+async fn wait_for_healthy_status(url: &str) -> Value {
+    let url = format!("{url}/v1/cluster");
+    wait_for(async || {
+        let response = send("GET", &url, "", &[]).await;
+        let status = response.json();
+        let is_healthy = status["health"]["verdict"] == "healthy";
+        is_healthy.then_some(status).ok_or(response.text)
+    })
+    .await
+}
+
+/// Replaces the response to the page's later requests for the cluster's status.
+async fn mock_status(page: &mut Page, status: &Value) {
+    let script = format!(
+        "{{ const real = window.fetch; window.fetch = async (url, options) => \
+            url.endsWith('/v1/cluster') ? Response.json({status}) : real(url, options); }}"
+    );
+    page.run(&script).await;
 }
 
 #[tokio::test]

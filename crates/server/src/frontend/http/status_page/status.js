@@ -15,7 +15,7 @@ const SILENT_LOOKS_MAX = 2;
 const find = (selector) => document.querySelector(selector);
 // What another member's page goes on with.
 const state = new URLSearchParams(location.hash.slice(1));
-const seen = { cluster: null, samples: null, events: [], unreachable: new Set(), silent: 0 };
+const seen = { cluster: null, samples: null, events: [], silent: 0 };
 // What is wrong, by what found it.
 const troubles = new Map();
 let addToCharts = null;
@@ -51,22 +51,6 @@ function showState(selector, state, text) {
     }
 }
 
-// Only a leader reports reachability. Without one, use the state of this node's own connections.
-function withReachability(cluster) {
-    const fill = (member) => ({ ...member, reachable: member.reachable ?? (seen.unreachable.has(member.id) ? false : null) });
-    return { ...cluster, members: cluster.members.map(fill) };
-}
-
-function trackReachability({ event, node }) {
-    if (event === "started") {
-        seen.unreachable.clear();
-    } else if (event === "member_unreachable") {
-        seen.unreachable.add(node);
-    } else if (event === "member_reachable") {
-        seen.unreachable.delete(node);
-    }
-}
-
 function showCluster(cluster) {
     seen.cluster = cluster;
     find("#cluster").hidden = false;
@@ -75,7 +59,7 @@ function showCluster(cluster) {
     document.title = level === "ok" ? "Highwater" : `${health} – Highwater`;
     showState("#health", level, health);
     showState("#outage", "bad", summary.outage(cluster));
-    showState("#host-warnings", "warn", summary.hostWarnings(cluster));
+    showState("#problems", "warn", summary.problems(cluster));
     answer("leader", summary.leader(cluster, seen.events));
     answer("loss", summary.loss(cluster));
     answer("disk", summary.disk(cluster));
@@ -86,10 +70,10 @@ function showCluster(cluster) {
 
 async function look() {
     seen.samples ??= (await ask("/v1/cluster/history")).samples;
-    showCluster(withReachability(await ask("/v1/cluster")));
+    showCluster(await ask("/v1/cluster"));
     seen.silent = 0;
     const { members, node } = seen.cluster;
-    const gone = members.find(({ id, reachable }) => `${id}` === state.get("from") && reachable !== true);
+    const gone = members.find(({ id, reachable }) => `${id}` === state.get("from") && reachable === false);
     say(goOn, gone ? `Node ${gone.id} stopped responding, so this page switched to node ${node}.` : "");
     const isStalled = members.some(({ id, disk }) => id === node && disk === "stuck");
     const isLeftBehind = isStalled && !summary.outage(seen.cluster);
@@ -139,7 +123,6 @@ async function watch() {
     const last = seen.events[0]?.id;
     for await (const event of events(last)) {
         seen.events.unshift(event);
-        trackReachability(event);
         showEvent(event);
         nudge();
     }

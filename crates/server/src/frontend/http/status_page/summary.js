@@ -12,138 +12,83 @@ const CRITICALLY_FULL = 0.95;
 const NEAR_SECONDS = 30 * DAY;
 // The lead over the clock from which a time-based sequence grants as a counter.
 const AHEAD_MS = 2_000;
-// The highest lag of a member that has caught up, as in the node.
-const LAG_MAX = 5_000;
+// The badge of an unavailable cluster, by the kind of its cause.
+const OUTAGES = { restore_wait: "Waiting for hosts", quorum_lost: "Quorum lost", no_leader: "No leader" };
 
 // The table of sequences shows the full name.
 const shortened = (name) => name.length <= 32 ? name : `${name.slice(0, 20)}…${name.slice(-8)}`;
 const nodes = (members) => `${members.length === 1 ? "Node" : "Nodes"} ${members.map(({ id }) => id).join(", ")}`;
 
-// Returns why a member is unavailable, or "" if it is available. This is the rule of the node and the commands, in health.rs.
-function failure({ id, reachable, disk, lag }, members, unacknowledging, lagging) {
-    if (reachable === false) {
-        return "silent";
-    }
-    if (disk === "stuck") {
-        return "stalled";
-    }
-    if (unacknowledging.includes(id)) {
-        return "unacknowledging";
-    }
-    const leader = members.find(({ role }) => role === "leader");
-    if (!leader) {
-        return "";
-    }
-    // A member that lacks more entries than the leader's log holds needs a snapshot.
-    const limit = Math.min(LAG_MAX, leader.log_entries ?? Infinity);
-    return lagging.includes(id) || (lag ?? Infinity) > limit ? "behind" : "";
+const sentences = (problems) => problems.map(({ message }) => `${message.charAt(0).toUpperCase()}${message.slice(1)}.`);
+
+// The node decides the cluster's health, and this page only displays it. A node before 0.10.0 sends no `health`.
+function problemsOf({ health }, kind) {
+    return health?.problems.filter((problem) => problem.kind === kind) ?? [];
 }
 
-// A leader can keep its role after it loses its quorum, so this counts the voters.
-export function voting({ members, stalled_members: unacknowledging = [], lagging_members: lagging = [] }) {
-    const voters = members.filter(({ role }) => role !== "learner");
-    const having = (kind) => voters.filter((voter) => failure(voter, members, unacknowledging, lagging) === kind);
-    const quorum = Math.floor(voters.length / 2) + 1;
-    return {
-        voters,
-        quorum,
-        silent: having("silent"),
-        stalled: having("stalled"),
-        isCatchingUp: having("behind").length > 0,
-        // A node that has not yet received the membership lists no voters.
-        isLost: voters.length > 0 && having("").length < quorum,
-    };
+export function isQuorumLost(cluster) {
+    return problemsOf(cluster, "quorum_lost").length > 0;
 }
 
-// Returns one sentence for each running member to which others cannot connect.
-function connectionFailures({ peer_connection_failures: failures = [] }) {
-    return failures.map(({ node, unreachable_from: ids }) => `${nodes(ids.map((id) => ({ id })))} cannot connect to node ${node}.`);
+// Returns the reason why the cluster cannot grant ids, or "" if the node reports none.
+export function outage({ health, node }) {
+    return health?.verdict === "unavailable" ? `Node ${node} cannot grant ids: ${health.problems[0].message}.` : "";
 }
 
-// Returns one sentence for each problem of a member's host, or "" if there is none.
-export function hostWarnings({ host_warnings: warnings = [] }) {
-    return warnings.map(({ node, message }) => `Node ${node}: ${message}.`).join(" ");
+// Returns one sentence for each problem except the cause of an outage, or "" if there is none.
+export function problems({ health, node }) {
+    if (!health) {
+        return `Node ${node} runs an older version, which does not report the cluster's health. Run: highwater status --check`;
+    }
+    return sentences(health.problems.slice(health.verdict === "unavailable" ? 1 : 0)).join(" ");
 }
 
-// Returns one sentence for each member whose replication is stalled.
-function replicationStalls({ stalled_members: ids = [] }) {
-    return ids.map((id) => `Node ${id} has stopped acknowledging log entries.`);
-}
-
-// Returns the reason why the cluster cannot grant ids, or "" if it can.
-export function outage(cluster) {
-    if (cluster.restore_wait) {
-        return `Leases fail: ${cluster.restore_wait}.`;
+export function health({ health }) {
+    switch (health?.verdict) {
+        case "healthy":
+            return ["ok", "Healthy"];
+        case "degraded":
+            return ["warn", "Degraded"];
+        case "unavailable":
+            return ["bad", OUTAGES[health.problems[0].kind] ?? "Unavailable"];
+        default:
+            return ["warn", "Health unknown"];
     }
-    const { voters, silent, stalled, quorum, isCatchingUp, isLost } = voting(cluster);
-    if (isLost && 0 < replicationStalls(cluster).length) {
-        return `Quorum lost. ${replicationStalls(cluster).join(" ")} Leases fail until ${quorum} of ${voters.length} voters are available.`;
-    }
-    if (isLost && isCatchingUp) {
-        return `Quorum lost: a voter is still catching up. Leases wait until ${quorum} of ${voters.length} voters are available.`;
-    }
-    if (isLost && 0 < stalled.length) {
-        return `Quorum lost: ${silent.length + stalled.length} of ${voters.length} voters have a stalled disk or are unreachable. `
-            + `Leases fail until ${quorum} voters can write.`;
-    }
-    if (isLost) {
-        return `Quorum lost: ${silent.length} of ${voters.length} voters are unreachable from node ${cluster.leader ?? cluster.node}. `
-            + `Leases fail until ${quorum} voters can reach each other.`;
-    }
-    return cluster.leader === null ? `Node ${cluster.node} cannot reach a leader. Leases wait for an election or time out.` : "";
-}
-
-export function health(cluster) {
-    if (cluster.restore_wait) {
-        return ["bad", "Waiting for hosts"];
-    }
-    if (outage(cluster)) {
-        return ["bad", voting(cluster).isLost ? "Quorum lost" : "No leader"];
-    }
-    if (hostWarnings(cluster)) {
-        return ["warn", "Degraded"];
-    }
-    const isWell = (member) => member.reachable && member.disk === "fit" && !isSlow(member);
-    const isConnected = connectionFailures(cluster).length === 0 && replicationStalls(cluster).length === 0;
-    return cluster.members.every(isWell) && isConnected && !voting(cluster).isCatchingUp ? ["ok", "Healthy"] : ["warn", "Degraded"];
 }
 
 export function leader(cluster, events) {
     const { leader, term, members } = cluster;
-    if (leader === null || voting(cluster).isLost) {
+    if (leader === null || isQuorumLost(cluster)) {
         return ["bad", "No leader", "Electing a leader requires a majority of the voters."];
     }
     const api = members.find(({ id }) => id === leader)?.api;
     const elected = events.find(({ event, term: since }) => event === "leader" && since === term);
     const since = elected ? ` since ${new Date(elected.at).toLocaleTimeString("en-GB")}` : "";
-    return ["ok", `Node ${leader}`, `${api}, term ${term}${since}`];
+    return [cluster.health ? "ok" : "", `Node ${leader}`, `${api}, term ${term}${since}`];
 }
 
 export function loss(cluster) {
-    const { voters, silent, stalled, quorum, isCatchingUp, isLost } = voting(cluster);
-    const spare = cluster.tolerates_loss_of;
-    const failures = [
-        silent.length && `${nodes(silent)} ${silent.length === 1 ? "is" : "are"} unreachable.`,
-        stalled.length && `${nodes(stalled)} ${stalled.length === 1 ? "has a stalled disk" : "have stalled disks"}.`,
-        isCatchingUp && "A voter is catching up.",
-        ...replicationStalls(cluster),
-        ...connectionFailures(cluster),
-    ].filter(Boolean);
-    const answering = failures.join(" ") || `All ${voters.length} voters are reachable.`;
-    if (isLost) {
-        return ["bad", "Quorum lost", `${answering} A quorum is ${quorum} of ${voters.length}.`];
+    const { health, tolerates_loss_of: spare } = cluster;
+    const answer = spare === null ? "Unknown" : spare === 0 ? "None" : `${spare} ${spare === 1 ? "node" : "nodes"} can fail`;
+    if (!health) {
+        return [spare ? "" : "warn", answer, ""];
+    }
+    const { voters, available_voters: available, quorum } = health;
+    const connections = sentences(problemsOf(cluster, "connection_failed"));
+    const detail = [`${available} of ${voters} voters ${available === 1 ? "is" : "are"} available.`, ...connections].join(" ");
+    if (isQuorumLost(cluster)) {
+        return ["bad", "Quorum lost", `${detail} A quorum is ${quorum}.`];
     }
     if (spare === null) {
-        return ["warn", "Unknown", ["No leader is available to report it.", ...connectionFailures(cluster)].join(" ")];
+        return ["warn", answer, ["No leader is available to report it.", ...connections].join(" ")];
     }
-    if (voters.length === 1) {
-        return ["warn", "None", "The cluster has only one voter."];
+    if (voters === 1) {
+        return ["warn", answer, "The cluster has only one voter."];
     }
     if (spare === 0) {
-        return ["bad", "None", `${answering} If one more fails, leases stop.`];
+        return ["bad", answer, `${detail} One more failure can stop leases.`];
     }
-    const state = failures.length === 0 ? "ok" : "warn";
-    return [state, `${spare} ${spare === 1 ? "node" : "nodes"} can fail`, answering];
+    return [available === voters && connections.length === 0 ? "ok" : "warn", answer, detail];
 }
 
 // Returns "bad" or "warn" for a sequence that is exhausted or close to it, and otherwise "".
@@ -201,7 +146,9 @@ export function disk({ members }) {
         return ["", "Unknown", "Disk status is unavailable without a quorum and a leader."];
     }
     if (0 < of(null).length) {
-        return ["warn", `${of("fit").length} of ${members.length} healthy`, `${nodes(of(null))}: status unknown.`];
+        // A late status is no fault.
+        const state = of(null).some(({ reachable }) => reachable === false) ? "warn" : "";
+        return [state, `${of("fit").length} of ${members.length} healthy`, `${nodes(of(null))}: status unknown.`];
     }
     return ["ok", "Healthy", sync ?? "No disk is full or stalled."];
 }

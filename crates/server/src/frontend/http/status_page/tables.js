@@ -1,6 +1,6 @@
 // The tables and the list of events. What did not change is not written again, so that a selected text stays selected.
 
-import { followsClock, happened, isSlow, urgency, voting } from "./summary.js";
+import { followsClock, happened, isQuorumLost, isSlow, urgency } from "./summary.js";
 import { count, duration, endDate, exact, layout, milliseconds, percent } from "./words.js";
 
 export const ROWS_MAX = 100;
@@ -13,7 +13,7 @@ export function showMembers(cluster, pageOf) {
     fill(document.querySelector("#members"), cluster.members.map((member) => [
         { text: `Node ${member.id}`, small: member.api, link: pageOf(member).href },
         role(member, cluster),
-        number(member.reachable ? exact(member.lag) : "–"),
+        number(member.reachable === false ? "–" : exact(member.lag)),
         disk(member),
         number(milliseconds(member.sync_ms)),
         rate(member.grants_per_second),
@@ -85,7 +85,7 @@ function role({ role, reachable }, cluster) {
         return { text: "Unreachable", kind: "role", state: "bad" };
     }
     // The commands print this role as "leader/no-quorum".
-    if (role === "leader" && voting(cluster).isLost) {
+    if (role === "leader" && isQuorumLost(cluster)) {
         return { text: "Leader (no quorum)", kind: "role", state: "bad" };
     }
     return { text: ROLES[role], kind: role === "leader" ? "role leads" : "role" };
