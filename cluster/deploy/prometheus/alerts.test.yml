@@ -292,3 +292,423 @@ tests:
       - {expr: 'count by (sequence) (ALERTS{alertname="HighwaterMarkFell"})', eval_time: 30m, exp_samples: [
           {labels: '{sequence="repeats"}', value: 1},
           {labels: '{sequence="counter"}', value: 1}]}
+
+  # The cases of HighwaterQuorumAtRisk and HighwaterNoLeader, harmless ones first. An instance is
+  # named after its node id. A node of 0.9.0 has no highwater_tolerates_loss_of.
+  - name: a single node does not page
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: &ever_paged 'last_over_time(ALERTS{severity="critical", alertstate="firing"}[1h])', eval_time: 20m, exp_samples: []}
+
+  - name: a single voter with a learner does not page
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '0x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="learner"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: a learner that is down does not page
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="4", role="learner"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: a rolling restart does not page, although each voter catches up until the next one stops
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x15 stale _x1 0x22'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x15 stale _x1 1x22'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x9 0x5 stale _x1 1x22'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 0x1 1x3 stale'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x12 0x1 1 stale'}
+      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x15 1x24'}
+      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x15 2x24'}
+      - {series: 'highwater_voters{job="ids", instance="2"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="2"}', values: '1x9 0x8 1x21'}
+      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="1", role="follower"}', values: '_x16 0x1 1x22'}
+      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="3", role="follower"}', values: '_x16 1x24'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: a restart between two scrapes does not page while the voter catches up
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x9 0x7 1x22'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'process_start_time_seconds{job="ids", instance="2"}', values: '0x9 300x30'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: the restart of the last leader of 0.9.0 does not page
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x9 stale _x1 0x28'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 stale'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x9 stale'}
+      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x9 1x30'}
+      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x9 2x30'}
+      - {series: 'highwater_voters{job="ids", instance="2"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="2"}', values: '1x9 0x5 1x24'}
+      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="1", role="follower"}', values: '_x10 0x1 1x28'}
+      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="3", role="follower"}', values: '_x10 1x30'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: an election does not page
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x9 0 1x29'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x9 0 1x29'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x9 2x30'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x9 NaN 0 1x28'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 stale 1x29'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x9 stale 1x29'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: a partitioned follower of 5 voters does not page
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '5x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '0x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="4", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="5", role="follower"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x40'}
+      - {series: 'highwater_ready{job="ids", instance="2"}', values: '0x40'}
+      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="2"}', values: '5x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="2"}', values: '0x40'}
+      - {series: 'highwater_health{job="ids", instance="2", verdict="unavailable"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: a partitioned former leader of 5 voters does not page, even if its successor runs 0.9.0
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '0x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '5x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '0x40'}
+      - {series: 'highwater_health{job="ids", instance="1", verdict="unavailable"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '0x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '0x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="4", role="follower"}', values: '0x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="5", role="follower"}', values: '0x40'}
+      - {series: 'highwater_build_info{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="2"}', values: '2x40'}
+      - {series: 'highwater_voters{job="ids", instance="2"}', values: '5x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="1", role="follower"}', values: '0x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="4", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="5", role="follower"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: a leader that cannot be scraped does not page
+    interval: 30s
+    input_series:
+      - {series: 'up{job="ids", instance="1"}', values: '0x40'}
+      - {series: 'highwater_build_info{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x40'}
+      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="2"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="3"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: a restore that waits for its hosts does not page
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '0x40'}
+      - {series: 'highwater_health{job="ids", instance="1", verdict="unavailable"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: healthy nodes of 0.9.0 do not page
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: a follower's number does not page under a leader of 0.9.0
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x40'}
+      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="2"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="2"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: followers of 0.9.0 do not page under a newer leader
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x40'}
+      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="2"}', values: '3x40'}
+    promql_expr_test:
+      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
+
+  - name: followers that cannot connect to each other page after 1 minute, and a restart does not end that
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x9 0x19 1x10'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'process_start_time_seconds{job="ids", instance="2"}', values: '0x23 720x16'}
+    promql_expr_test:
+      - {expr: &paging 'count by (alertname) (ALERTS{severity="critical", alertstate="firing"})', eval_time: 5m30s, exp_samples: []}
+      - {expr: *paging, eval_time: 6m, exp_samples: [&at_risk {labels: '{alertname="HighwaterQuorumAtRisk"}', value: 1}]}
+      - {expr: *paging, eval_time: 14m30s, exp_samples: [*at_risk]}
+      - {expr: *paging, eval_time: 15m, exp_samples: []}
+
+  - name: a restarted voter that does not catch up pages after 6 minutes
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x9 0x30'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'process_start_time_seconds{job="ids", instance="2"}', values: '0x9 300x30'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 10m, exp_samples: []}
+      - {expr: *paging, eval_time: 11m, exp_samples: [*at_risk]}
+
+  - name: followers that cannot connect to each other page while another of 5 voters is down
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '5x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x9 0x30'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '0x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="4", role="follower"}', values: '1x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="5", role="follower"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 5m30s, exp_samples: []}
+      - {expr: *paging, eval_time: 6m, exp_samples: [*at_risk]}
+
+  - name: a voter that was down keeps paging until it has caught up
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x3 0x25 1x10'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x3 0x15 1x20'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 3m, exp_samples: [*at_risk]}
+      - {expr: *paging, eval_time: 14m30s, exp_samples: [*at_risk]}
+      - {expr: *paging, eval_time: 15m, exp_samples: []}
+
+  - name: a partitioned follower of 3 voters pages after 1 minute
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x9 0x19 1x10'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 0x19 1x10'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x40'}
+      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x9 0x19 1x10'}
+      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="2"}', values: '3x40'}
+      - {series: 'highwater_health{job="ids", instance="2", verdict="unavailable"}', values: '0x9 1x19 0x10'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 5m30s, exp_samples: []}
+      - {expr: *paging, eval_time: 6m, exp_samples: [*at_risk]}
+      - {expr: *paging, eval_time: 15m, exp_samples: []}
+
+  - name: a voter that is down pages after 1 minute with nodes of 0.9.0
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 0x19 1x10'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 5m30s, exp_samples: []}
+      - {expr: *paging, eval_time: 6m, exp_samples: [*at_risk]}
+      - {expr: *paging, eval_time: 15m, exp_samples: []}
+
+  - name: a voter that is down pages after 1 minute under a leader of 0.9.0 with a newer follower
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 0x30'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="3"}', values: '0x40'}
+      - {series: 'highwater_ready{job="ids", instance="3"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="3"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="3"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="3"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 5m30s, exp_samples: []}
+      - {expr: *paging, eval_time: 6m, exp_samples: [*at_risk]}
+
+  - name: 2 voters page after 1 minute
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '2x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '0x40'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 30s, exp_samples: []}
+      - {expr: *paging, eval_time: 1m, exp_samples: [*at_risk]}
+
+  - name: a leader without a quorum raises both alerts
+    interval: 30s
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x9 0x30'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x9 0x30'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 0x30'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x9 0x30'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 6m, exp_samples: [&no_leader {labels: '{alertname="HighwaterNoLeader"}', value: 1}, *at_risk]}
+
+  - name: the loss of all nodes of a healthy cluster raises only NoLeader
+    interval: 30s
+    input_series:
+      - {series: 'up{job="ids", instance="1"}', values: '1x9 0x30'}
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x9 stale'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x9 stale'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x9 stale'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x9 stale'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x9 stale'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x9 stale'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 stale'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x9 stale'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 5m30s, exp_samples: [*no_leader]}
+      - {expr: *paging, eval_time: 20m, exp_samples: [*no_leader]}
+
+  - name: QuorumAtRisk outlasts the nodes, until a leader reports a spare voter
+    interval: 30s
+    input_series:
+      - {series: 'up{job="ids", instance="1"}', values: '1x13 0x13 1x12'}
+      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x13 stale _x13 1x12'}
+      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x13 stale _x13 1x12'}
+      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x13 stale _x13 1x12'}
+      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x13 stale _x13 1x12'}
+      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x13 stale _x13 3x12'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '0x13 stale _x13 0x9 1x2'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x13 stale _x13 1x12'}
+      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x13 stale _x13 1x12'}
+    promql_expr_test:
+      - {expr: *paging, eval_time: 6m, exp_samples: [*at_risk]}
+      - {expr: *paging, eval_time: 13m, exp_samples: [*no_leader, *at_risk]}
+      - {expr: *paging, eval_time: 15m, exp_samples: [*at_risk]}
+      - {expr: *paging, eval_time: 19m, exp_samples: []}

@@ -54,13 +54,30 @@ groups:
         annotations:
           summary: "Prometheus has no metrics from any Highwater node"
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatermetricsabsent'
-      - alert: HighwaterQuorumAtRisk
+      # The number of voters that may fail, according to the leader. A partitioned leader keeps its
+      # role, so the highest term takes precedence. A single voter never has a spare, and is omitted.
+      - record: job:highwater_tolerates_loss_of:leader
         expr: |
-          sum by (job) (highwater_peer_answers{role="follower"}) <= floor(max by (job) (highwater_voters) / 2)
+          max by (job) (
+            highwater_tolerates_loss_of >= 0
+            and on (job, instance) topk by (job) (1, highwater_term and highwater_leads == 1)
+            and on (job, instance) highwater_voters > 1
+          )
+      - alert: HighwaterQuorumAtRisk
+        # The leader's number is also 0 while a voter catches up, so the first condition pauses for 5
+        # minutes after a node restarts or reconnects. The second condition does not pause: it counts
+        # the followers that respond, which is also all that a leader before 0.10.0 reports.
+        expr: |
+          (
+            job:highwater_tolerates_loss_of:leader == 0
+            unless on (job) changes(process_start_time_seconds[5m]) > 0
+            unless on (job) changes(highwater_peer_answers{role="follower"}[5m]) > 0
+          )
+          or sum by (job) (highwater_peer_answers{role="follower"}) <= floor(max by (job) (highwater_voters) / 2)
           or (
             max by (job) (ALERTS{alertname="HighwaterQuorumAtRisk", alertstate="firing"})
             and on (job) last_over_time(job:highwater:known[1d])
-            unless on (job) highwater_leads == 1
+            unless on (job) (highwater_leads == 1 unless on (job) job:highwater_tolerates_loss_of:leader == 0)
           )
         for: 1m
         labels: {severity: critical}

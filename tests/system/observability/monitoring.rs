@@ -36,8 +36,14 @@ const LOWERED_THRESHOLDS: [(&str, &str); 7] = [
     ),
 ];
 
+/// The series from which `HighwaterQuorumAtRisk` reads how many more voters may fail.
+const TOLERANCE_RULE: &str = "job:highwater_tolerates_loss_of:leader";
+
 /// The title of the panel that shows how many more voters may fail.
 const TOLERANCE_PANEL: &str = "Failure tolerance";
+
+/// The title of the panel that shows the verdict.
+const HEALTH_PANEL: &str = "Health";
 
 /// Returns the shipped rules without their `for` clauses, so that alerts fire immediately.
 fn immediate_rules() -> String {
@@ -101,7 +107,9 @@ fn dashboard_queries(job: &str) -> Vec<(String, String)> {
         }
     }
     assert_eq!(queries.len(), DASHBOARD.matches("\"expr\"").count());
-    assert!(queries.iter().any(|(title, _)| title == TOLERANCE_PANEL));
+    for panel in [TOLERANCE_PANEL, HEALTH_PANEL] {
+        assert!(queries.iter().any(|(title, _)| title == panel), "{panel}");
+    }
     queries
 }
 
@@ -183,6 +191,10 @@ async fn every_dashboard_query_returns_a_number() {
             if title == TOLERANCE_PANEL {
                 let query = format!("({query}) == {spare_voters}");
                 prometheus.wait_for(&query).await;
+            } else if title == HEALTH_PANEL {
+                let healthy = r#"highwater_health{verdict="healthy"}"#;
+                let query = format!("({query}) and on (verdict) {healthy}");
+                prometheus.wait_for(&query).await;
             } else if job == "three" || !query.contains("peer_lag") {
                 prometheus.wait_for(&query).await;
             }
@@ -194,6 +206,8 @@ async fn every_dashboard_query_returns_a_number() {
 async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
     bootstrap(&mut cluster).await;
     wait_until_healthy(prometheus, "five").await;
+    let tolerates = |voters| format!(r#"{TOLERANCE_RULE}{{job="five"}} == {voters}"#);
+    prometheus.wait_for(&tolerates(2)).await;
     let url = cluster.url(1).unwrap();
     let transfer = format!("{url}/v1/cluster/transfer-leader");
     let mut transfers = 0;
@@ -223,6 +237,7 @@ async fn lose_all_nodes(prometheus: &Prometheus, mut cluster: LocalCluster) {
     ];
     let up = |nodes: u32| format!(r#"sum(up{{job="five"}}) == {nodes}"#);
     wait_until_firing(prometheus, &up(3), "five", &degraded).await;
+    prometheus.wait_for(&tolerates(0)).await;
 
     // The leader and one follower remain. The follower still hears heartbeats, but there is no
     // quorum.
