@@ -226,8 +226,8 @@ impl Evidence {
         !self.is_down(id)
     }
 
-    /// Returns whether neither the leader nor any member that it reaches can connect to this member.
-    /// The leader's own connections cannot tell a crash from a partition or a firewall.
+    /// Returns whether neither the leader nor any member that it reaches can connect to this
+    /// member. The leader's own connections cannot tell a crash from a partition or a firewall.
     fn is_down(&self, id: NodeId) -> bool {
         if self.reachable.contains(&id) {
             return false;
@@ -272,7 +272,7 @@ impl RaftHandle {
         loop {
             sleep(CHECK_INTERVAL).await;
             applied = self.check_applied(applied);
-            // If lost packets are the cause, each candidate must know its paths before the election.
+            // If large packets are lost, each candidate must know its paths before the election.
             if applied.checks > 1 {
                 self.peers().request_path_checks();
             }

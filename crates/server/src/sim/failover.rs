@@ -301,7 +301,7 @@ fn silent_leader_is_replaced_when_its_lease_expires() {
     });
 }
 
-/// The first candidate's idle connections to the restarted node are dead, and their pings are paused.
+/// The first candidate's idle connections to the restarted node die while their pings are paused.
 #[test]
 #[ignore = "slow: run scripts/test-faults"]
 fn idle_connections_are_reopened_together_with_the_connection_for_calls() {

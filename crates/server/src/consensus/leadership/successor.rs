@@ -294,8 +294,8 @@ impl LeaderTransfer {
         status: &NodeStatus,
         deadline: Instant,
     ) -> Option<bool> {
-        // An earlier release cannot report its connections. It can probably win, unless it needs the
-        // vote of this node, which too few voters reach.
+        // An earlier release cannot report its connections. It can probably win, unless it needs
+        // the vote of this node, which too few voters reach.
         if !status.supports(Capability::Connectivity) {
             let handle = &self.handle;
             return Some(handle.is_connected_to_quorum() || handle.reaches_quorum_of_others());

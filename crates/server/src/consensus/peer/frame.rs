@@ -181,8 +181,8 @@ impl RequestReader {
     /// Waits for the next frame. Fails if the connection closes, or stays idle for the peer's pause
     /// and the silence timeout. This function is cancel safe.
     ///
-    /// A part of a frame is returned as a ping. The sender's own pings are queued behind that frame,
-    /// so it needs the reply to know that the connection works.
+    /// A part of a frame is returned as a ping. The sender's own pings are queued behind that
+    /// frame, so it needs the reply to know that the connection works.
     pub(crate) async fn next(&mut self) -> io::Result<Bytes> {
         let mut left = self.pause + self.silence;
         while !left.is_zero() {

@@ -559,8 +559,8 @@ impl Reconnector {
         None
     }
 
-    /// Pings the peer whenever the link for calls fails or reconnects. The cause has probably broken
-    /// this connection too, which a pause would hide until a new leader needs it.
+    /// Pings the peer whenever the link for calls fails or reconnects. The cause has probably
+    /// broken this connection too, which a pause would hide until a new leader needs it.
     async fn ping_when_calls_link_changes(&self, channel: &Channel) -> Infallible {
         if let Some(mut calls) = self.calls.clone() {
             calls.mark_unchanged();

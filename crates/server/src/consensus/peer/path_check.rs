@@ -23,9 +23,9 @@ use super::frame::{Connection, padded_ping};
 
 /// The shortest time between checks.
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// The traffic of the checks without a request, in each direction. They run about every 5 s
-/// on Ethernet, and every 30 s with jumbo frames.
-const BYTES_PER_SECOND: u32 = 300;
+/// The traffic of the checks without a request, in each direction. They run about every 4 s
+/// on Ethernet, so that the status shows a fault within 10 s, and every 25 s with jumbo frames.
+const BYTES_PER_SECOND: u32 = 360;
 
 /// The check of one connection.
 #[derive(Debug)]
@@ -85,7 +85,7 @@ mod tests {
     async fn check_repeats_at_a_fixed_cost_unless_it_is_requested() {
         let cases = [
             (1_448, false, 4),
-            (8_948, false, 29),
+            (8_948, false, 24),
             (500, false, 2),
             (1_448, true, 2),
             (8_948, true, 2),

@@ -1,4 +1,5 @@
-//! The links that stay open to each peer, their pings and path check, and large frames on a slow link.
+//! The links that stay open to each peer, their pings and path check, and large frames on a
+//! slow link.
 
 use bytes::Bytes;
 use futures::SinkExt as _;
@@ -162,7 +163,7 @@ async fn idle_connection_stays_open_and_pauses_its_pings_only_if_the_peer_accept
 #[tokio::test(start_paused = true)]
 async fn pause_delays_the_silence_timeout_only_while_nothing_is_sent() {
     let limits = Limits::from(Timing::default());
-    for (request, timeout_seconds) in [(None, 5), (Some(Call::Status), 1)] {
+    for (request, timeout_seconds) in [(None, 6), (Some(Call::Status), 1)] {
         let (client, mut server) = fast_connection();
         let (channel, run) = Channel::open(client, limits, STANDBY_PAUSE);
         let run = tokio::spawn(run);
