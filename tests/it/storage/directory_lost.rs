@@ -9,7 +9,7 @@ use highwater_common::isolation::isolated_command;
 use crate::support::examples::run;
 use crate::support::files::copy_tree;
 use crate::support::mounts::{SmallDisk, enter_private_mounts};
-use crate::support::node::{Node, lease_photos, serve_args, wait_until, wait_until_ready};
+use crate::support::node::{Node, lease_photos, serve_args, wait_until_ready};
 
 async fn start_ready_node(data_dir: &Path) -> Node {
     let node = Node::start(&data_dir.with_extension("log"), serve_args(data_dir));
@@ -76,7 +76,7 @@ async fn node_exits_when_its_directory_or_an_essential_file_is_deleted_or_replac
 }
 
 #[tokio::test]
-async fn node_writes_a_new_snapshot_when_its_current_one_is_deleted() {
+async fn node_exits_when_its_current_snapshot_is_deleted() {
     let root = tempfile::tempdir().unwrap();
     let old = root.path().join("old");
     let restored = root.path().join("restored");
@@ -85,22 +85,17 @@ async fn node_writes_a_new_snapshot_when_its_current_one_is_deleted() {
     lease_photos(std::slice::from_ref(&url)).await;
     let script = "highwater backup b && highwater restore b --data-dir restored --no-advance --old-cluster-is-stopped";
     run(root.path(), &url, script);
-    let _node = start_ready_node(&restored).await;
+    let node = start_ready_node(&restored).await;
     let mut snapshots = fs::read_dir(restored.join("snapshots")).unwrap();
     let snapshot = snapshots.next().unwrap().unwrap().path();
 
-    // These files are not essential, so the node must not exit without them.
+    // These files are not essential, so the node must name the snapshot and not one of them.
     for name in ["ready.json", "ballast"] {
         fs::remove_file(restored.join(name)).ok();
     }
     fs::remove_file(&snapshot).unwrap();
 
-    wait_until("a new snapshot", async || {
-        let mut files = fs::read_dir(restored.join("snapshots")).unwrap();
-        files.any(|file| file.unwrap().path().extension() == snapshot.extension())
-    })
-    .await;
-    lease_photos(&[wait_until_ready(&restored).await]).await;
+    assert_exits(node, &snapshot).await;
 }
 
 #[tokio::test]

@@ -2,8 +2,6 @@
 //!
 //! Writes to an open file still succeed after the file is deleted, but the next startup would not
 //! find them. That would break durability (I3) and let the vote and log regress (I7).
-//!
-//! Only the snapshot file can be written again from memory, so its loss does not stop the node.
 
 use std::fs;
 use std::io;
@@ -118,21 +116,16 @@ impl DirectoryWatch {
         if let Some((path, _)) = expected.find(|(path, known)| known.is_lost(path)) {
             return Some(DirectoryLost { path: path.clone() });
         }
-        self.check_snapshot();
-        None
-    }
-
-    /// Requests a new snapshot if the current one is missing or otherwise damaged.
-    fn check_snapshot(&self) {
         // The handle keeps the store from deleting the file if a newer snapshot replaces it during
         // the check.
-        let Some(snapshot) = self.snapshot.file() else {
-            return;
-        };
-        if Fingerprint::Exists.is_lost(&snapshot.name().path(&self.snapshots)) {
-            snapshot.record_read_error(&io::ErrorKind::NotFound.into());
+        let snapshot = self.snapshot.file()?;
+        let path = snapshot.name().path(&self.snapshots);
+        if Fingerprint::Exists.is_lost(&path) {
+            return Some(DirectoryLost { path });
         }
+        // Repeat the request, which Raft ignores during another build.
         self.snapshot.rebuild_if_damaged();
+        None
     }
 }
 

@@ -635,14 +635,14 @@ async fn leader_replaces_a_damaged_snapshot_that_a_follower_needs() {
         change(&mut bytes);
         fs::write(path, bytes).unwrap();
     }
-    let damages: [fn(&Path); 4] = [
+    let damages: [fn(&Path); 3] = [
         |path| edit(path, |bytes| bytes[20] ^= 1),
         |path| edit(path, |bytes| bytes.truncate(20)),
-        |path| fs::remove_file(path).unwrap(),
         // No user can open a link to itself.
         |path| {
-            fs::remove_file(path).unwrap();
-            std::os::unix::fs::symlink(path, path).unwrap();
+            let link = path.with_extension("link");
+            std::os::unix::fs::symlink(path, &link).unwrap();
+            fs::rename(link, path).unwrap();
         },
     ];
     let retention = Retention {
