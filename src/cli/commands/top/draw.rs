@@ -135,7 +135,9 @@ fn draw_members(
     let lines = fit::table(MEMBER_COLUMNS, cluster.members.iter().map(row), area.width);
     let members = cluster.members.iter();
     let versions = members.filter_map(|member| member.version.as_deref());
-    let versions = Vec::from_iter(versions.collect::<BTreeSet<_>>());
+    let mut versions = Vec::from_iter(versions.collect::<BTreeSet<_>>());
+    // As text, 0.10.0 would come before 0.9.0.
+    versions.sort_by_key(|version| Vec::from_iter(version.split('.').map(|it| (it.len(), it))));
     let title = match versions.as_slice() {
         [] => "members".to_owned(),
         _ => format!("members (highwater {})", versions.join(" and ")),

@@ -142,6 +142,19 @@ fn shows_the_verdict_of_a_pending_restore() {
 }
 
 #[test]
+fn versions_are_listed_from_the_oldest() {
+    let mut sample = sample();
+    sample.status.cluster.members[0].version = Some("0.10.0".to_owned());
+    sample.status.cluster.members[1].version = Some("0.9.0".to_owned());
+    let mut dashboard = Dashboard::default();
+    dashboard.add(sample);
+
+    let shown = shown(&dashboard);
+
+    assert!(shown.contains("0.1.0 and 0.9.0 and 0.10.0"), "{shown}");
+}
+
+#[test]
 fn renders_summary_members_and_sequences() {
     let dashboard = Dashboard {
         sample: Some(sample()),
