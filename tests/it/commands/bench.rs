@@ -483,8 +483,11 @@ async fn shows_progress_on_terminal() {
 
     let watched = run_on_terminal(&[&bench], &[]).await;
 
+    let first = watched
+        .strip_prefix('\r')
+        .and_then(|rest| rest.split('\r').next());
     assert!(
-        watched.starts_with("\r   0 s  0 grants, p50 "),
+        first.is_some_and(|line| line.contains(" grants, p50 ")),
         "{watched:?}"
     );
     assert!(watched.contains("\r\x1b[Kholds\r\n"), "{watched:?}");

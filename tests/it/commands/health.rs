@@ -202,41 +202,6 @@ async fn follower_reports_only_frozen_nodes_as_unreachable() {
     .await;
 }
 
-// No member can reply within 1 ms, because the leader keeps 2 ms for its own reply.
-#[tokio::test(flavor = "multi_thread")]
-async fn late_replies_leave_the_cluster_healthy_and_hide_no_dead_node() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut cluster = three_nodes(directory.path()).await;
-    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
-    let follower = leader % 3 + 1;
-    let other = (leader + 1) % 3 + 1;
-    let urls = [leader, follower].map(|id| cluster.url(id).unwrap());
-    let hurried = async |url: &str| {
-        let response = send("GET", &format!("{url}/v1/cluster?timeout=1ms"), "", &[]).await;
-        response.json()
-    };
-
-    for url in &urls {
-        wait_for_check(url, 0, "healthy").await;
-        let status = hurried(url).await;
-
-        assert_eq!(status["leader"], leader, "{status}");
-        assert_eq!(status["health"]["verdict"], "healthy", "{status}");
-        assert_eq!(status["tolerates_loss_of"], 1, "{status}");
-        let late = &status["members"][usize::try_from(other - 1).unwrap()];
-        assert_eq!(late["reachable"], Value::Null, "{status}");
-    }
-
-    cluster.kill(&[other]).await.unwrap();
-    let problem = format!("node {other} is unreachable");
-    for url in &urls {
-        wait_until(&problem, async || {
-            hurried(url).await["health"]["problems"][0]["message"] == problem
-        })
-        .await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_exports_the_verdict_that_it_reports() {
     let directory = tempfile::tempdir().unwrap();

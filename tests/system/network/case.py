@@ -23,8 +23,8 @@ from violation import Violation
 
 
 def run_seed(trial: Trial, seed: int, phases: str) -> None:
-    harmless = draw_phase(seed, len(trial.nodes))
-    steps = Draw(seed, len(trial.nodes)).schedule() if phases == "all" else []
+    harmless = None if phases == "harmful" else draw_phase(seed, len(trial.nodes))
+    steps = Draw(seed, len(trial.nodes)).schedule() if phases != "harmless" else []
     print("Schedule, by role (1 is the leader when the step begins):")
     print(f"  Harmless phase: {harmless}")
     for number, step in enumerate(steps, 1):
@@ -32,7 +32,8 @@ def run_seed(trial: Trial, seed: int, phases: str) -> None:
     print("Trace, by node id:")
     trial.start()
     # The harmless phase comes first, because a harmful fault can have late effects, such as a warning.
-    play_phase(trial, harmless)
+    if harmless is not None:
+        play_phase(trial, harmless)
     play(trial, steps)
 
 

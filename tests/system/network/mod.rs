@@ -29,7 +29,16 @@ async fn model_counts_only_links_that_must_work() {
 #[tokio::test]
 async fn majority_grants_and_status_is_true_under_seeded_faults() {
     // In every checked state of these seeds, a majority has working links.
-    assert_cases_pass(&["--first", "6", "--seeds", "2", "--jobs", "4"]).await;
+    let arguments = "--first 6 --seeds 2 --jobs 4 --phase harmful";
+    assert_cases_pass(&Vec::from_iter(arguments.split(' '))).await;
+}
+
+// A node that waits for a CPU causes an election, so only one cluster runs at a time.
+#[tokio::test]
+#[ignore = "needs an idle machine: run scripts/test-release"]
+async fn harmless_faults_cause_no_alarm() {
+    let arguments = "--first 6 --seeds 2 --jobs 1 --phase harmless";
+    assert_cases_pass(&Vec::from_iter(arguments.split(' '))).await;
 }
 
 #[tokio::test]

@@ -60,7 +60,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--program", default=os.environ.get("HIGHWATER_TEST_PROGRAM"), help="the binary [default: $HIGHWATER_TEST_PROGRAM]")
     add("--seeds", type=int, default=0, metavar="N", help="the number of seeds to run on each size")
     add("--first", type=int, default=1, metavar="SEED", help="the first seed [default: 1]")
-    add("--harmless-only", action="store_true", help="end each seed after its harmless phase")
+    add("--phase", default="all", choices=["all", "harmless", "harmful"], help="the phase of each seed [default: all]")
     add("--scenarios", nargs="+", default=[], choices=["all", *BY_NAME], metavar="NAME", help=f"all, {', '.join(BY_NAME)}")
     add("--sizes", nargs="+", type=int, default=[3, 5], choices=[3, 5], help="the numbers of nodes [default: both]")
     add(
@@ -112,7 +112,7 @@ def run_case(case: Case, arguments: argparse.Namespace, directory: Path) -> Resu
         program,
         str(case.size),
         case.name,
-        "harmless" if arguments.harmless_only else "all",
+        arguments.phase,
         str(directory),
     ]
     # The user's variables could configure the nodes, the resolver or a proxy.

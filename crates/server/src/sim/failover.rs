@@ -97,6 +97,16 @@ impl Cluster {
         &self.disks[usize::try_from(node - 1).unwrap()]
     }
 
+    /// Sets the round trip between the nodes 1 to `nodes`.
+    pub(super) fn set_round_trip(&self, nodes: u64, round_trip: Duration) {
+        for one in 1..=nodes {
+            for other in 1..one {
+                self.sim
+                    .set_link_latency(name(one), name(other), round_trip / 2);
+            }
+        }
+    }
+
     pub(super) fn run_ms(&mut self, millis: u64) {
         for _ in 0..millis {
             self.sim.step().unwrap();

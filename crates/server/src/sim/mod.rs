@@ -22,6 +22,7 @@ mod faults;
 mod firewall;
 mod invariants;
 mod large_packets;
+mod late_replies;
 mod machine;
 mod minority;
 mod observer;

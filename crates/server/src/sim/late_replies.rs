@@ -1,0 +1,63 @@
+//! Status requests whose timeout is shorter than a round trip, so that every reply is late. All
+//! times are simulated.
+
+use std::time::Duration;
+
+use highwater_common::health::Members;
+use highwater_common::wire::{ClusterStatusBody, HealthProblemKind, HealthVerdict};
+use reqwest::Method;
+
+use super::failover::Cluster;
+use super::machine::name;
+use super::processes::run_seeded;
+use super::unreachable::{followers, request};
+
+const ROUND_TRIP: Duration = Duration::from_millis(60);
+/// Longer than the nodes take to poll each other, and to lose contact with a dead node.
+const POLL_MS: u64 = 3_000;
+
+fn hurried_status(cluster: &mut Cluster, node: u64) -> ClusterStatusBody {
+    let (code, body) = request(cluster, node, Method::GET, "/v1/cluster?timeout=20ms");
+    assert_eq!(code, 200, "{body}");
+    serde_json::from_str(&body).unwrap()
+}
+
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn late_replies_leave_the_cluster_healthy_and_hide_no_dead_node() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let leader = cluster.leader();
+        let followers = followers(&cluster, 3);
+        let observers = [leader, followers[0]];
+        let other = followers[1];
+        cluster.set_round_trip(3, ROUND_TRIP);
+        cluster.run_idle_ms(POLL_MS);
+
+        for node in observers {
+            let status = hurried_status(&mut cluster, node);
+
+            assert_eq!(status.cluster.leader, Some(leader), "{status:?}");
+            assert_eq!(
+                status.health().verdict,
+                HealthVerdict::Healthy,
+                "{status:?}"
+            );
+            assert_eq!(status.cluster.tolerates_loss_of, Some(1));
+            // A decision still needs the replies.
+            assert!(!Members::of(&status).voters().can_lose(followers[0]));
+        }
+
+        cluster.board.record_stopped(other);
+        cluster.kill(name(other));
+        cluster.run_idle_ms(POLL_MS);
+
+        for node in observers {
+            let health = hurried_status(&mut cluster, node).health();
+
+            assert_eq!(health.verdict, HealthVerdict::Degraded, "{health:?}");
+            assert!(health.has(HealthProblemKind::Unreachable), "{health:?}");
+            assert_eq!(health.tolerates_loss_of, Some(0));
+        }
+    });
+}
