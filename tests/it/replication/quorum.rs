@@ -12,7 +12,6 @@ use tokio::time::timeout;
 use crate::support::cluster::{
     self, WAIT_TIMEOUT, program, send, start_cluster, three_nodes, three_nodes_with_fast_elections,
 };
-use crate::support::node::wait_until;
 use crate::support::wait::wait_for;
 
 // Range bounds are inclusive, and no value is skipped or granted twice.
@@ -234,14 +233,10 @@ async fn frozen_member_is_reported_unreachable() {
 
     // The connection is still open, so only the timeout of the status query ends the wait.
     let shown = timeout(Duration::from_secs(15), reachable()).await;
-    let (own, frozen) = shown.expect("the status query does not wait for the frozen member");
-    assert_eq!(own, true);
-    // The member is only late until it has missed the heartbeats of an election timeout.
-    assert_ne!(frozen, true);
-    wait_until("the member is unreachable", async || {
-        reachable().await == (true.into(), false.into())
-    })
-    .await;
+    assert_eq!(
+        shown.expect("the status query does not wait for the frozen member"),
+        (true.into(), false.into())
+    );
 }
 
 #[tokio::test]

@@ -240,8 +240,9 @@ async fn page_has_no_verdict_of_its_own() {
 
     // Neither a slow disk nor a late reply of the leader changes the node's verdict.
     status["members"][0]["sync_ms"] = json!(500);
+    status["late_members"] = json!([1, 2, 3]);
     for member in status["members"].as_array_mut().unwrap() {
-        member["reachable"] = Value::Null;
+        member["reachable"] = json!(false);
         member["lag"] = Value::Null;
         member["match_index"] = Value::Null;
     }

@@ -107,6 +107,8 @@ pub struct Members<'a> {
     pub stalled: &'a [u64],
     /// The ids of the members that lack an entry which has waited for seconds.
     pub lagging: &'a [u64],
+    /// The ids of the members that have not replied in time, but are in contact.
+    pub late: &'a [u64],
     /// The running members to which others cannot connect.
     pub failed_connections: &'a [PeerConnectionFailureBody],
 }
@@ -118,6 +120,7 @@ impl<'a> Members<'a> {
             list: &status.cluster.members,
             stalled: &status.stalled_members,
             lagging: &status.lagging_members,
+            late: &status.late_members,
             failed_connections: &status.peer_connection_failures,
         }
     }
@@ -129,19 +132,20 @@ impl<'a> Members<'a> {
             list,
             stalled: &[],
             lagging: &[],
+            late: &[],
             failed_connections: &[],
         }
     }
 
     /// Returns the failure of one of these members, or `None` if it is available.
     pub fn failure(self, member: &MemberBody) -> Option<Failure> {
+        let is_late = self.late.contains(&member.id);
         // Without a leader, a node of release 0.1.0 reports neither field, so no failure is known.
-        let has_responded = member.reachable != Some(false);
-        let disk = has_responded.then(|| member.disk.unwrap_or(MemberDisk::Fit));
+        let is_running = is_late || member.reachable != Some(false);
+        let disk = is_running.then(|| member.disk.unwrap_or(MemberDisk::Fit));
         let Some(leader) = self.leader() else {
             return Failure::of(disk, Lag::Unmeasured);
         };
-        let is_late = member.reachable.is_none();
         let lag = if self.stalled.contains(&member.id) {
             Lag::Stalled
         } else if self.lagging.contains(&member.id) {

@@ -44,6 +44,10 @@ pub struct ClusterStatusBody {
     /// The ids of the members that are catching up, and lack a log entry that has waited for 5 seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lagging_members: Vec<u64>,
+    /// The ids of the members whose reply is late, but which are still in contact. Their `reachable`
+    /// is false, and their other fields are the last known ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub late_members: Vec<u64>,
 }
 
 impl ClusterStatusBody {
@@ -66,6 +70,7 @@ impl From<ClusterBody> for ClusterStatusBody {
             host_warnings: Vec::new(),
             stalled_members: Vec::new(),
             lagging_members: Vec::new(),
+            late_members: Vec::new(),
         }
     }
 }

@@ -41,8 +41,7 @@ pub struct MemberBody {
     /// The address on which the node accepts peer connections.
     pub peer: String,
     /// Whether the node responded just now to the leader or, without a leader, to the responding
-    /// node. Null if the reply is late, but the node is still in contact. The other fields are then
-    /// the last known ones.
+    /// node.
     pub reachable: Option<bool>,
     /// The last log index known to be on the node's disk.
     pub match_index: Option<u64>,

@@ -117,6 +117,15 @@ impl Timing {
         self.election * 2 + self.extension()
     }
 
+    /// Returns the silence after which a missing status reply counts as a failure. It is
+    /// `election_max` without a configured election timeout, which would hide a frozen node for long.
+    #[must_use]
+    pub(crate) fn status_silence(self) -> Duration {
+        Self::new(self.heartbeat)
+            .with_latency(self.latency)
+            .election_max()
+    }
+
     /// Returns the election timeout that openraft is given. It is the time limit of a pre-vote
     /// request and the leader's lease. The real timeout backs off up to it.
     #[must_use]
@@ -149,6 +158,14 @@ impl Default for Timing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_election_timeout_does_not_delay_the_report_of_a_frozen_node() {
+        let default = Timing::default();
+        let patient = default.with_election_timeout_ms(60_000).unwrap();
+
+        assert_eq!(patient.status_silence(), default.election_max());
+    }
 
     #[test]
     fn only_latency_above_the_election_timeout_extends_it() {

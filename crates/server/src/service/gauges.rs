@@ -112,6 +112,7 @@ fn add_raft_gauges(
         "Index of the last log entry applied to the state machine",
         count(|progress| progress.applied),
     );
+    let timing = consensus.map(|consensus| consensus.timing());
     let peers = progress.into_iter().flat_map(|progress| &progress.peers);
     let peers = || {
         peers.clone().map(|(id, peer)| {
@@ -130,7 +131,8 @@ fn add_raft_gauges(
         "1 if a peer responded within the election timeout and neither its disk nor its replication is stalled, otherwise 0",
         peers().map(|(labels, id, peer)| {
             let is_stalled = health.is_some_and(|health| is_stalled(id, health));
-            (labels, (peer.acknowledges_heartbeats && !is_stalled).into())
+            let is_heard = timing.is_some_and(|timing| peer.is_heard_within(timing.election_max()));
+            (labels, (is_heard && !is_stalled).into())
         }),
     );
 }

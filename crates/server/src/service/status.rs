@@ -90,6 +90,7 @@ impl Service {
             host_warnings: self.describe_host_warnings(),
             stalled_members,
             lagging_members,
+            late_members: list.late,
         };
         let health = judge(&status);
         status.cluster.tolerates_loss_of = health.tolerates_loss_of;

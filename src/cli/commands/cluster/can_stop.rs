@@ -188,15 +188,16 @@ mod tests {
 
     #[test]
     fn voter_whose_reply_is_late_does_not_count_toward_quorum() {
-        let mut members = three([Some(0); 3]);
-        members[2].reachable = None;
+        let mut status = cluster(Some(1), three([Some(0), Some(0), None]));
+        status.late_members = vec![3];
 
-        let (can, text) = decide(2, members.clone());
+        let decisions = [2, 3].map(|node| CanStop::of(node, &status).unwrap());
 
-        assert!(!can);
-        let reason = "; node 3 has not reported its status in time";
-        assert!(text.ends_with(reason), "{text}");
-        assert!(decide(3, members).0);
+        assert_eq!(
+            decisions[0].text(),
+            "node 2 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 has not reported its status in time"
+        );
+        assert!(decisions[1].can_stop);
     }
 
     #[test]

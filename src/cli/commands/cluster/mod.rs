@@ -299,9 +299,11 @@ pub(super) fn members_table(members: Members<'_>) -> Table {
 }
 
 fn row(member: &MemberBody, members: Members<'_>) -> [String; 8] {
-    let reachable = member
-        .reachable
-        .map(|reachable| if reachable { "yes" } else { "no" });
+    let reachable = member.reachable.map(|reachable| match reachable {
+        true => "yes",
+        false if members.late.contains(&member.id) => "late",
+        false => "no",
+    });
     [
         member.id.to_string(),
         Role::of(member, members).text().to_owned(),

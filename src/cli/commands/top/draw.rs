@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use highwater_common::exhaustion::Outlook;
-use highwater_common::health::Members;
+use highwater_common::health::{Failure, Members};
 use highwater_common::wire::{ClusterStatusBody, MemberBody, MemberDisk, SequenceStatusBody};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -147,7 +147,7 @@ fn draw_members(
 
 fn role(member: &MemberBody, members: Members<'_>, colours: Colours) -> (&'static str, Style) {
     // Unlike `status`, this table has no column for reachability.
-    if member.reachable == Some(false) {
+    if members.failure(member) == Some(Failure::Unreachable) {
         return ("unreachable", colours.style(Color::Red));
     }
     let role = Role::of(member, members);

@@ -52,11 +52,18 @@ fn lose_leader(status: &mut ClusterStatusBody) {
     node(status, 1).role = MemberRole::Follower;
 }
 
+fn delay(status: &mut ClusterStatusBody, id: usize) {
+    let late = node(status, id);
+    late.reachable = Some(false);
+    let id = late.id;
+    status.late_members.push(id);
+}
+
 /// Gives the status of a follower that hears from the leader, whose reply is late.
 fn delay_leader(status: &mut ClusterStatusBody) {
-    for member in &mut status.cluster.members {
-        member.reachable = None;
-        member.lag = None;
+    for id in 1..=3 {
+        delay(status, id);
+        node(status, id).lag = None;
     }
 }
 
@@ -83,7 +90,7 @@ fn harmless_events_leave_the_cluster_healthy() {
         (|it| node(it, 3).lag = Some(LAG_MAX), "healthy", Some(1)),
         (|it| node(it, 3).sync_ms = Some(400.0), "healthy", Some(1)),
         (|it| it.restore = restore(false), "healthy", Some(1)),
-        (|it| node(it, 3).reachable = None, "healthy", Some(1)),
+        (|it| delay(it, 3), "healthy", Some(1)),
         (delay_leader, "healthy", Some(1)),
         (
             |it| it.cluster.members.push(member(4, MemberRole::Learner)),
@@ -142,7 +149,7 @@ fn late_reply_hides_no_known_fault() {
     assert_cases(&[
         (
             |it| {
-                node(it, 3).reachable = None;
+                delay(it, 3);
                 node(it, 3).disk = Some(MemberDisk::Stuck);
             },
             "degraded [disk_stalled] node 3 has a stalled disk",
@@ -150,7 +157,7 @@ fn late_reply_hides_no_known_fault() {
         ),
         (
             |it| {
-                node(it, 3).reachable = None;
+                delay(it, 3);
                 node(it, 3).lag = Some(LAG_MAX + 1);
             },
             "degraded [catching_up] node 3 is 5001 entries behind the leader",

@@ -1,7 +1,7 @@
 //! Completes a view of the cluster from the latest poll, if a status reply is late.
 //!
 //! A distant or busy member replies late, so a missing reply alone shows no failure. A member has
-//! failed only if it has also lost contact, by the facts that Raft and readiness use.
+//! failed only if its connection has closed, or if Raft has not heard from it either.
 //!
 //! Invariant: such a member is marked as late, and never as having replied. A decision that relies
 //! on a member therefore still needs its reply.
@@ -49,10 +49,10 @@ impl LastKnown {
         report.map(|(_, report)| report.clone()).unwrap_or_default()
     }
 
-    /// Marks these members as late, and gives them their last status if they have none.
+    /// Marks these members as late, unless they have never reported a status.
     fn mark_late(&self, view: &mut ClusterView, late: &BTreeSet<NodeId>) {
         for (id, member) in view.members.iter_mut().filter(|(id, _)| late.contains(id)) {
-            member.reachable = None;
+            member.reachable = Some(false);
             if member.status.is_none() {
                 member.status = self.statuses.get(id).cloned();
             }
@@ -99,9 +99,10 @@ impl Monitor {
     /// connected and acknowledge its heartbeats.
     pub(super) fn excuse_late_members(&self, view: &mut ClusterView) {
         let connected = self.handle.peers().reachable();
+        let silence = self.handle.timing().status_silence();
         let peers = self.progress().peers.into_iter();
         let late = peers
-            .filter(|(id, peer)| peer.acknowledges_heartbeats && connected.contains(id))
+            .filter(|(id, peer)| peer.is_heard_within(silence) && connected.contains(id))
             .map(|(id, _)| id)
             .filter(|id| view.members.get(id).is_some_and(|it| it.status.is_none()))
             .collect();
@@ -115,27 +116,30 @@ impl Monitor {
         let Leader::Remote(leader, _) = self.handle.leader() else {
             return;
         };
-        if !self.handle.has_leader_contact() {
+        let connected = self.handle.peers().reachable();
+        // This node cannot forward requests. Clients rely on its reporting no leader then.
+        if !connected.contains(&leader) {
             return;
         }
-        let mut running = self.handle.peers().reachable();
-        // This node cannot forward requests. Clients rely on its reporting no leader then.
-        if !running.contains(&leader) {
+        let replied = view.members.iter().filter(|(_, it)| it.status.is_some());
+        let mut running: BTreeSet<NodeId> = replied.map(|(id, _)| *id).collect();
+        let timing = self.handle.timing();
+        // A leader that has replied is running, so only its loss of the leadership is in question.
+        let silence = if running.contains(&leader) {
+            timing.election_max()
+        } else {
+            timing.status_silence()
+        };
+        if !self.handle.last_append().within(silence) {
             return;
         }
         let known = self.last_known();
         view.leader = Some(leader);
         view.report = known.report_of(leader);
-        running.insert(self.handle.node());
+        running.insert(leader);
+        running.extend(known.replied.intersection(&connected));
         // The leader may reach a member that this node cannot.
         running.extend(view.report.failed_connections.keys());
         known.mark_late(view, &running);
-        for (_, member) in view
-            .members
-            .iter_mut()
-            .filter(|(id, _)| !running.contains(id))
-        {
-            member.reachable = Some(false);
-        }
     }
 }

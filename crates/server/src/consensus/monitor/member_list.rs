@@ -17,6 +17,7 @@ pub(crate) struct MemberList {
     pub(crate) members: Vec<MemberBody>,
     pub(crate) stalled: Vec<u64>,
     pub(crate) lagging: Vec<u64>,
+    pub(crate) late: Vec<u64>,
     pub(crate) failed_connections: Vec<PeerConnectionFailureBody>,
 }
 
@@ -30,10 +31,12 @@ impl MemberList {
             node: node.get(),
             unreachable_from: numbers(sources),
         });
+        let late = view.members.iter().filter(|(_, member)| member.is_late());
         Self {
             members: members.collect(),
             stalled: numbers(&view.report.stalled),
             lagging: numbers(&view.report.lagging),
+            late: late.map(|(id, _)| id.get()).collect(),
             failed_connections: failed.collect(),
         }
     }
@@ -68,6 +71,7 @@ impl MemberList {
             list: &self.members,
             stalled: &self.stalled,
             lagging: &self.lagging,
+            late: &self.late,
             failed_connections: &self.failed_connections,
         }
     }

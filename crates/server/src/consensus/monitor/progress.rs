@@ -1,6 +1,7 @@
 //! This node's Raft progress, read from local state without contacting any peer.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
@@ -34,8 +35,15 @@ pub(crate) struct PeerProgress {
     pub(crate) lag: u64,
     /// Whether the member is a voter.
     pub(crate) is_voter: bool,
-    /// Whether the member has acknowledged a heartbeat within the maximum election timeout.
-    pub(crate) acknowledges_heartbeats: bool,
+    /// The age of the latest heartbeat that the member has acknowledged.
+    heartbeat_age: Option<Duration>,
+}
+
+impl PeerProgress {
+    /// Returns whether the member has acknowledged a heartbeat that is younger than `limit`.
+    pub(crate) fn is_heard_within(self, limit: Duration) -> bool {
+        self.heartbeat_age.is_some_and(|age| age < limit)
+    }
 }
 
 impl Monitor {
@@ -54,9 +62,9 @@ impl Monitor {
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
         let last = metrics.last_log_index.unwrap_or(0);
-        let acknowledges = |id: &NodeId| {
+        let heartbeat_age = |id: &NodeId| {
             let last_ack = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
-            Some(last_ack.elapsed() < self.handle.timing().election_max())
+            Some(last_ack.elapsed())
         };
         let matched = |id: &NodeId| {
             let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
@@ -69,7 +77,7 @@ impl Monitor {
             let peer = PeerProgress {
                 lag: last.saturating_sub(matched(&id).unwrap_or(0)),
                 is_voter: members.voter_ids().any(|voter| voter == id),
-                acknowledges_heartbeats: acknowledges(&id).unwrap_or(false),
+                heartbeat_age: heartbeat_age(&id),
             };
             (id, peer)
         });

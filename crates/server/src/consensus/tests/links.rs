@@ -166,7 +166,8 @@ async fn pause_delays_the_silence_timeout_only_while_nothing_is_sent() {
     for (request, timeout_seconds) in [(None, 6), (Some(Call::Status), 1)] {
         let (client, mut server) = fast_connection();
         let (channel, run) = Channel::open(client, limits, STANDBY_PAUSE);
-        let run = tokio::spawn(run);
+        let mut tasks = tokio::task::JoinSet::new();
+        tasks.spawn(run);
         let acceptance = accept_pause(&server.receive().await.unwrap());
         server.send(acceptance.unwrap()).await.unwrap();
         sleep(Duration::from_millis(1)).await;
@@ -176,7 +177,7 @@ async fn pause_delays_the_silence_timeout_only_while_nothing_is_sent() {
             // The caller stops waiting, as that of a heartbeat does.
             drop(channel.send(&request).await.unwrap());
         }
-        run.await.unwrap();
+        tasks.join_all().await;
 
         assert_eq!(since.elapsed().as_secs(), timeout_seconds);
     }

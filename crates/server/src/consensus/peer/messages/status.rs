@@ -100,18 +100,23 @@ pub(crate) struct MemberView {
     pub(crate) member: Member,
     /// Whether the member is a voter.
     pub(crate) votes: bool,
-    /// Whether the member replied to the status query. `None` if it was not queried, or if its reply
-    /// is late and `status` is the last known one.
+    /// Whether the member replied to the status query, or `None` if it was not queried.
     pub(crate) reachable: Option<bool>,
     /// The last index known to be durable on the member.
     pub(crate) matched: Option<u64>,
     /// The leader's last index.
     pub(crate) leader_last: Option<u64>,
-    /// The status that the member reported.
+    /// The status that the member reported, or its last known one if it is late.
     pub(crate) status: Option<NodeStatus>,
 }
 
 impl MemberView {
+    /// Returns whether the member has not replied in time, but is in contact. Earlier releases take
+    /// it for unreachable, so they do not rely on it either.
+    pub(crate) fn is_late(&self) -> bool {
+        self.reachable == Some(false) && self.status.is_some()
+    }
+
     /// Returns the number of the leader's entries that the member lacks.
     pub(crate) fn lag(&self) -> Option<u64> {
         let last = self.leader_last?;

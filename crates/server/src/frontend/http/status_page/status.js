@@ -73,7 +73,7 @@ async function look() {
     showCluster(await ask("/v1/cluster"));
     seen.silent = 0;
     const { members, node } = seen.cluster;
-    const gone = members.find(({ id, reachable }) => `${id}` === state.get("from") && reachable === false);
+    const gone = members.find((member) => `${member.id}` === state.get("from") && summary.isUnreachable(member, seen.cluster));
     say(goOn, gone ? `Node ${gone.id} stopped responding, so this page switched to node ${node}.` : "");
     const isStalled = members.some(({ id, disk }) => id === node && disk === "stuck");
     const isLeftBehind = isStalled && !summary.outage(seen.cluster);

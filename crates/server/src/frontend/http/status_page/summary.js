@@ -26,6 +26,10 @@ function problemsOf({ health }, kind) {
     return health?.problems.filter((problem) => problem.kind === kind) ?? [];
 }
 
+export function isUnreachable({ id, reachable }, { late_members: late = [] }) {
+    return reachable === false && !late.includes(id);
+}
+
 export function isQuorumLost(cluster) {
     return problemsOf(cluster, "quorum_lost").length > 0;
 }
@@ -146,9 +150,7 @@ export function disk({ members }) {
         return ["", "Unknown", "Disk status is unavailable without a quorum and a leader."];
     }
     if (0 < of(null).length) {
-        // A late status is no fault.
-        const state = of(null).some(({ reachable }) => reachable === false) ? "warn" : "";
-        return [state, `${of("fit").length} of ${members.length} healthy`, `${nodes(of(null))}: status unknown.`];
+        return ["warn", `${of("fit").length} of ${members.length} healthy`, `${nodes(of(null))}: status unknown.`];
     }
     return ["ok", "Healthy", sync ?? "No disk is full or stalled."];
 }

@@ -1,6 +1,6 @@
 // The tables and the list of events. What did not change is not written again, so that a selected text stays selected.
 
-import { followsClock, happened, isQuorumLost, isSlow, urgency } from "./summary.js";
+import { followsClock, happened, isQuorumLost, isSlow, isUnreachable, urgency } from "./summary.js";
 import { count, duration, endDate, exact, layout, milliseconds, percent } from "./words.js";
 
 export const ROWS_MAX = 100;
@@ -13,7 +13,7 @@ export function showMembers(cluster, pageOf) {
     fill(document.querySelector("#members"), cluster.members.map((member) => [
         { text: `Node ${member.id}`, small: member.api, link: pageOf(member).href },
         role(member, cluster),
-        number(member.reachable === false ? "–" : exact(member.lag)),
+        number(isUnreachable(member, cluster) ? "–" : exact(member.lag)),
         disk(member),
         number(milliseconds(member.sync_ms)),
         rate(member.grants_per_second),
@@ -80,8 +80,9 @@ function timeLeft(sequence) {
     return followsClock(sequence) ? end : { ...end, state: "warn", small: `${duration(sequence.ahead_ms / 1_000)} ahead of the clock` };
 }
 
-function role({ role, reachable }, cluster) {
-    if (reachable === false) {
+function role(member, cluster) {
+    const { role } = member;
+    if (isUnreachable(member, cluster)) {
         return { text: "Unreachable", kind: "role", state: "bad" };
     }
     // The commands print this role as "leader/no-quorum".
