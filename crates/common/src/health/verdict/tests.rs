@@ -38,13 +38,19 @@ fn node(status: &mut ClusterStatusBody, id: usize) -> &mut MemberBody {
     &mut status.cluster.members[id - 1]
 }
 
-fn restore(pending: bool) -> Option<RestoreBody> {
-    Some(RestoreBody {
-        pending,
+fn begin_restore(status: &mut ClusterStatusBody) {
+    status.restore = Some(RestoreBody {
+        pending: true,
         advance_by: 1.into(),
         advance_percent: 0,
         unused_floors: 1,
-    })
+    });
+}
+
+/// Gives the status after a restore whose floors are still in effect.
+fn finish_restore(status: &mut ClusterStatusBody) {
+    begin_restore(status);
+    status.restore.as_mut().unwrap().pending = false;
 }
 
 fn lose_leader(status: &mut ClusterStatusBody) {
@@ -89,7 +95,7 @@ fn harmless_events_leave_the_cluster_healthy() {
         (|it| it.cluster.members.truncate(1), "healthy", Some(0)),
         (|it| node(it, 3).lag = Some(LAG_MAX), "healthy", Some(1)),
         (|it| node(it, 3).sync_ms = Some(400.0), "healthy", Some(1)),
-        (|it| it.restore = restore(false), "healthy", Some(1)),
+        (finish_restore, "healthy", Some(1)),
         (|it| delay(it, 3), "healthy", Some(1)),
         (delay_leader, "healthy", Some(1)),
         (
@@ -199,7 +205,7 @@ fn fault_of_a_host_a_connection_or_a_restore_degrades_the_cluster() {
             Some(0),
         ),
         (
-            |it| it.restore = restore(true),
+            begin_restore,
             "degraded [restore_pending] a restore is pending",
             Some(1),
         ),
@@ -250,7 +256,7 @@ fn cause_of_an_outage_comes_first() {
         (
             |it| {
                 it.restore_wait = Some("waiting".to_owned());
-                it.restore = restore(true);
+                begin_restore(it);
             },
             "unavailable [restore_wait] waiting [restore_pending] a restore is pending",
             Some(1),
@@ -261,7 +267,7 @@ fn cause_of_an_outage_comes_first() {
 #[test]
 fn verdict_of_a_node_is_displayed_and_that_of_an_older_node_is_computed() {
     let mut status = healthy();
-    status.restore = restore(true);
+    begin_restore(&mut status);
     assert_eq!(status.health().verdict, HealthVerdict::Degraded);
 
     status.health = Some(judge(&healthy()));
