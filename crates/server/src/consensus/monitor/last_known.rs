@@ -23,7 +23,7 @@ pub(super) struct LastKnown {
     statuses: BTreeMap<NodeId, NodeStatus>,
     /// The members that replied to the latest poll.
     replied: BTreeSet<NodeId>,
-    /// The last report of a leader, with its id.
+    /// The report of the leader with its id, if the latest poll received one.
     report: Option<(NodeId, LeaderReport)>,
 }
 
@@ -40,13 +40,13 @@ impl LastKnown {
         }
     }
 
-    pub(super) fn record_report(&mut self, leader: NodeId, report: LeaderReport) {
-        self.report = Some((leader, report));
+    pub(super) fn record_report(&mut self, report: Option<(NodeId, LeaderReport)>) {
+        self.report = report;
     }
 
-    fn report_of(&self, leader: NodeId) -> LeaderReport {
-        let report = self.report.as_ref().filter(|(id, _)| *id == leader);
-        report.map(|(_, report)| report.clone()).unwrap_or_default()
+    fn report_of(&self, leader: NodeId) -> Option<LeaderReport> {
+        let (_, report) = self.report.as_ref().filter(|(id, _)| *id == leader)?;
+        Some(report.clone())
     }
 
     /// Marks these members as late, unless they have never reported a status.
@@ -134,8 +134,12 @@ impl Monitor {
             return;
         }
         let known = self.last_known();
+        // Heartbeats can pass where no call does. This node then knows nothing of the faults.
+        let Some(report) = known.report_of(leader) else {
+            return;
+        };
         view.leader = Some(leader);
-        view.report = known.report_of(leader);
+        view.report = report;
         running.insert(leader);
         running.extend(known.replied.intersection(&connected));
         // The leader may reach a member that this node cannot.

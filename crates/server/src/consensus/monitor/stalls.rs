@@ -94,10 +94,13 @@ impl Monitor {
         match self.handle.leader() {
             Leader::Local(_) => Some(self.leader_report()),
             Leader::Remote(id, member) => {
-                let status = polled.members.get(&id)?.status.as_ref()?;
-                let report = self.report_of(id, &member, status, deadline).await?;
-                self.last_known().record_report(id, report.clone());
-                Some(report)
+                let report = match polled.members.get(&id).and_then(|it| it.status.as_ref()) {
+                    Some(status) => self.report_of(id, &member, status, deadline).await,
+                    None => None,
+                };
+                let known = report.clone().map(|report| (id, report));
+                self.last_known().record_report(known);
+                report
             }
             Leader::Unknown => None,
         }
