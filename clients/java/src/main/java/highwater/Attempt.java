@@ -4,6 +4,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 
 import java.io.InterruptedIOException;
 import java.net.InetSocketAddress;
+import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeoutException;
@@ -20,34 +21,45 @@ final class Attempt {
     final long until;
     /** Whether another attempt of the same request was in flight at the start. */
     final boolean isHedge;
-    /** The address that a probe checks, or null for any other attempt. */
-    final InetSocketAddress probed;
+    /** The nodes at which an attempt of the same request had failed at the start. */
+    final Set<Node> failedNodes;
+    /** The only address to use, on a connection that serves no other attempt. It is null for an ordinary attempt. */
+    final InetSocketAddress address;
     private boolean isCancelled;
     private boolean isOverdue;
     private Runnable onCancel = NOTHING;
     private Runnable onOverdue = NOTHING;
 
-    Attempt(Node node, long start, long until, boolean isHedge) {
-        this(node, start, until, isHedge, null);
+    Attempt(Node node, long start, long until, boolean isHedge, Set<Node> failedNodes) {
+        this(node, start, until, isHedge, failedNodes, null);
     }
 
-    private Attempt(Node node, long start, long until, boolean isHedge, InetSocketAddress probed) {
+    private Attempt(Node node, long start, long until, boolean isHedge, Set<Node> failedNodes,
+            InetSocketAddress address) {
         this.node = node;
         this.start = start;
         this.until = until;
         this.isHedge = isHedge;
-        this.probed = probed;
+        this.failedNodes = failedNodes;
+        this.address = address;
     }
 
     /** Returns an attempt that starts now and is the only one of its request. */
     static Attempt single(Node node, long timeout) {
         long now = Background.now();
-        return new Attempt(node, now, now + timeout, false);
+        return new Attempt(node, now, now + timeout, false, Set.of());
     }
 
     /** Returns an attempt that starts now and goes to one address of the node, on a connection of its own. */
-    static Attempt probe(Node node, InetSocketAddress address, long until) {
-        return new Attempt(node, Background.now(), until, false, address);
+    static Attempt direct(Node node, InetSocketAddress address, long until) {
+        return new Attempt(node, Background.now(), until, false, Set.of(), address);
+    }
+
+    /** Returns a direct attempt that uses the rest of this attempt's time, and is cancelled together with it. */
+    Attempt continueAt(InetSocketAddress target) {
+        var next = new Attempt(node, Background.now(), until, isHedge, failedNodes, target);
+        onCancel(next::cancel);
+        return next;
     }
 
     /**

@@ -2,6 +2,7 @@ package highwater;
 
 import highwater.Dispatcher.Phase;
 import highwater.Dispatcher.Result;
+import highwater.HighwaterException.Fenced;
 import highwater.HighwaterException.UnknownOutcome;
 import java.util.function.BiPredicate;
 import java.util.function.BooleanSupplier;
@@ -101,6 +102,9 @@ final class Call {
 
     /** Returns the error of a call without a success. */
     HighwaterException error() {
+        if (rejection != null && rejection.isOtherCluster()) {
+            return new Fenced(rejection.describe(), false);
+        }
         Reply applied = anyUnknown();
         if (applied == null) {
             return rejection != null ? rejection.refused() : Reply.unavailable(failure);

@@ -53,15 +53,19 @@ final class Caller {
     }
 
     private final Nodes nodes;
+    private final Resolver resolver;
     private final Sender sender;
+    private final OtherCluster otherCluster;
     private final Topology topology;
     private final Timing timing;
     private final Semaphore firstAttempts = new Semaphore(FIRST_ATTEMPTS_MAX, true);
     private final RetryLimiter limiter = new RetryLimiter();
 
-    Caller(Nodes nodes, Sender sender, Topology topology, Timing timing) {
+    Caller(Nodes nodes, Resolver resolver, Sender sender, OtherCluster otherCluster, Topology topology, Timing timing) {
         this.nodes = nodes;
+        this.resolver = resolver;
         this.sender = sender;
+        this.otherCluster = otherCluster;
         this.topology = topology;
         this.timing = timing;
     }
@@ -108,8 +112,9 @@ final class Caller {
         Call call = admitted.call;
         try {
             if (!admitted.isAbandoned() && call.until - now() > Timing.ATTEMPT_TIME_MIN) {
-                var schedule = new Schedule(nodes.usable(), timing, call.until);
-                new Dispatcher(sender, call.request, schedule, limiter, admitted).run();
+                var schedule = new Schedule(resolver.orderForCall(nodes.usable()), timing, call.until);
+                Function<Attempt, Reply> transmit = attempt -> otherCluster.send(call.request, attempt);
+                new Dispatcher(transmit, sender::isClosed, schedule, limiter, admitted).run();
             }
         } finally {
             admitted.releaseSlot();

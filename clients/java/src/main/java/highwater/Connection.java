@@ -11,6 +11,7 @@ import java.io.InputStream;
 import java.io.OutputStream;
 import java.net.InetSocketAddress;
 import java.net.Socket;
+import java.net.SocketException;
 import java.nio.ByteBuffer;
 import java.nio.channels.SocketChannel;
 import java.util.HashMap;
@@ -26,6 +27,8 @@ final class Connection {
 
     final Node node;
     final InetSocketAddress address;
+    /** The addresses from which {@link #address} was chosen. */
+    private final Addresses choice;
     private final SocketChannel channel;
     private CompletableFuture<Void> timer = new CompletableFuture<>();
     private final InputStream input;
@@ -33,10 +36,14 @@ final class Connection {
     private int bytesLeft;
 
     /** Connects to one address of the node, and completes the TLS handshake. */
-    Connection(Attempt attempt, InetSocketAddress address, Trust trust, long connectTimeout) throws IOException {
+    Connection(Attempt attempt, InetSocketAddress address, Addresses choice, Trust trust, long connectTimeout)
+            throws IOException {
         this.node = attempt.node;
         this.address = address;
+        this.choice = choice;
         this.channel = SocketChannel.open();
+        // An outdated address may drop packets.
+        Runnable stopWatching = choice.onOutdated(address, this::abort);
         try {
             attempt.onCancel(this::abort);
             closeAfter(attempt.until - Background.now());
@@ -49,7 +56,19 @@ final class Connection {
         } catch (IOException error) {
             close();
             throw error;
+        } finally {
+            stopWatching.run();
         }
+        // An answer that has just arrived may still abort the connection, and the request would then count as sent.
+        if (isOutdated()) {
+            close();
+            throw new SocketException("DNS no longer returns the address");
+        }
+    }
+
+    /** Returns whether the connection was opened to a last address that the latest answer lacks. */
+    boolean isOutdated() {
+        return choice.isOutdated(address);
     }
 
     /** Replaces the timer that closes the connection. */
@@ -110,7 +129,8 @@ final class Connection {
                 if (line.startsWith("HTTP/1.0") || "close".equalsIgnoreCase(fields.get("connection"))) {
                     close();
                 }
-                return new Transport.Response(status, fields, text);
+                return new Transport.Response(status, fields, text,
+                        new Transport.Source(address, choice.isLast(address)));
             }
         }
     }

@@ -6,6 +6,8 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeoutException;
+import java.util.function.BooleanSupplier;
+import java.util.function.Function;
 
 /**
  * Sends the attempts of one request according to its {@link Schedule}, and passes their replies to a listener.
@@ -44,8 +46,8 @@ final class Dispatcher {
         }
     }
 
-    private final Sender sender;
-    private final Sender.Request request;
+    private final Function<Attempt, Reply> transmit;
+    private final BooleanSupplier isClosed;
     private final Schedule schedule;
     private final RetryLimiter limiter;
     private final Listener listener;
@@ -57,9 +59,11 @@ final class Dispatcher {
     /** The first rejection, or null. */
     private Schedule.Rejection rejection;
 
-    Dispatcher(Sender sender, Sender.Request request, Schedule schedule, RetryLimiter limiter, Listener listener) {
-        this.sender = sender;
-        this.request = request;
+    /** {@code transmit} sends the request once. {@code isClosed} reports whether the client is closed. */
+    Dispatcher(Function<Attempt, Reply> transmit, BooleanSupplier isClosed, Schedule schedule, RetryLimiter limiter,
+            Listener listener) {
+        this.transmit = transmit;
+        this.isClosed = isClosed;
         this.schedule = schedule;
         this.limiter = limiter;
         this.listener = listener;
@@ -126,7 +130,7 @@ final class Dispatcher {
             return;
         }
         try {
-            receive(attempt, sender.send(request, attempt));
+            receive(attempt, transmit.apply(attempt));
         } catch (RuntimeException | Error unexpected) {
             done.completeExceptionally(unexpected);
             cancel();
@@ -141,7 +145,7 @@ final class Dispatcher {
         if (next == Phase.WAITING && reply.kind() == Reply.Kind.REJECTED && rejection == null) {
             rejection = new Schedule.Rejection(attempt.start, now());
         }
-        if (sender.isClosed() || Thread.currentThread().isInterrupted()) {
+        if (isClosed.getAsBoolean() || Thread.currentThread().isInterrupted()) {
             next = Phase.ENDING;
         }
         if (next == Phase.SENDING && phase != Phase.ENDING) {

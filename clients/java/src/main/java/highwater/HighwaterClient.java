@@ -61,12 +61,12 @@ public final class HighwaterClient implements AutoCloseable {
         String variable = builder.environment.getOrDefault("HIGHWATER_CLUSTER_ID", "");
         fence = new Fence(builder.clusterId != null || variable.isEmpty() ? builder.clusterId
                 : Arguments.clusterId(variable, "HIGHWATER_CLUSTER_ID").toLowerCase(Locale.ROOT));
-        var prober = new Prober(this::sendProbe, builder.timing, clock);
-        var resolver = new Resolver(builder.dns, nodes, fence, prober, builder.timing, clock);
+        var resolver = new Resolver(builder.dns, nodes, fence, builder.timing, clock);
         var network = new HttpTransport(trust, resolver, deadline);
         sender = new Sender(builder.transport == null ? network : builder.transport, token);
-        var topology = new Topology(nodes, sender, fence, builder.timing, this::dropBuffers);
-        caller = new Caller(nodes, sender, topology, builder.timing);
+        var otherCluster = new OtherCluster(sender, resolver, nodes, fence);
+        var topology = new Topology(nodes, sender, otherCluster, fence, builder.timing, this::dropBuffers);
+        caller = new Caller(nodes, resolver, sender, otherCluster, topology, builder.timing);
         leases = new Leases(caller, fence, topology);
     }
 
@@ -219,10 +219,6 @@ public final class HighwaterClient implements AutoCloseable {
         Arguments.inRange("count", count, 1, Integer.MAX_VALUE);
         checkOpen();
         return leases.lease(Arguments.name(name), count, key, Background.now() + deadline);
-    }
-
-    private Reply sendProbe(Attempt attempt) {
-        return sender.send(Sender.Request.CLUSTER, attempt);
     }
 
     private void dropBuffers() {

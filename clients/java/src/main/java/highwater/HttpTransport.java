@@ -9,6 +9,7 @@ import java.net.UnknownHostException;
 import java.security.cert.CertificateException;
 import java.util.ArrayDeque;
 import java.util.Deque;
+import java.util.List;
 import java.util.Map;
 import javax.net.ssl.SSLException;
 
@@ -39,8 +40,8 @@ final class HttpTransport implements Transport {
     @Override
     public Response send(Attempt attempt, String method, String target, Map<String, String> headers, String body)
             throws NoResponse {
-        if (attempt.probed != null) {
-            return probe(attempt, method, target, headers);
+        if (attempt.address != null) {
+            return sendDirect(attempt, method, target, headers, body);
         }
         Deque<Connection> origin = currentPool();
         Connection connection = null;
@@ -77,18 +78,24 @@ final class HttpTransport implements Transport {
 
     @Override
     public synchronized void disconnect() {
-        resolver.forgetProbes();
         pool.forEach(Connection::close);
         pool = new ArrayDeque<>();
     }
 
-    /** Sends a probe. Its address may belong to another cluster, so it affects neither the pool nor the order. */
-    private Response probe(Attempt attempt, String method, String target, Map<String, String> headers)
+    @Override
+    public synchronized void avoid(Node node, InetSocketAddress address) {
+        order.noteFailure(address);
+        pool.stream().filter(idle -> idle.node.equals(node)).forEach(Connection::close);
+    }
+
+    /** Sends to the attempt's address. It may belong to another cluster, so neither the pool nor the order changes. */
+    private Response sendDirect(Attempt attempt, String method, String target, Map<String, String> headers, String body)
             throws NoResponse {
         Connection connection = null;
         try {
-            connection = new Connection(attempt, attempt.probed, trust, connectTimeout);
-            return connection.exchange(method, target, headers, "");
+            var choice = Addresses.fresh(List.of(attempt.address));
+            connection = new Connection(attempt, attempt.address, choice, trust, connectTimeout);
+            return connection.exchange(method, target, headers, body);
         } catch (IOException | IllegalArgumentException error) {
             Exception cause = explain(attempt, error);
             throw new NoResponse(connection != null, cause, hint(cause));
@@ -109,10 +116,26 @@ final class HttpTransport implements Transport {
         return idle;
     }
 
-    /** Connects to the first address that accepts. Each address leaves half of the time to those after it. */
+    /** Connects to the node. An answer that arrives meanwhile replaces its last addresses. */
     private Connection connect(Attempt attempt) throws IOException, NoResponse {
-        Resolver.Answer answer = resolver.resolve(attempt);
-        var addresses = order.sort(answer.addresses()).iterator();
+        Addresses choice = resolver.resolve(attempt);
+        try {
+            return connect(attempt, choice);
+        } catch (IOException failure) {
+            if (choice.isFresh()) {
+                throw failure;
+            }
+            Addresses replacement = choice.replacement();
+            if (replacement == null || isOver(attempt)) {
+                throw new NoResponse(false, explain(attempt, failure), Resolver.LAST_ADDRESS_HINT);
+            }
+            return connect(attempt, replacement);
+        }
+    }
+
+    /** Connects to the first address that accepts. Each address leaves half of the time to those after it. */
+    private Connection connect(Attempt attempt, Addresses choice) throws IOException {
+        var addresses = order.sort(choice.list).iterator();
         IOException failure = null;
         do {
             InetSocketAddress address = addresses.next();
@@ -120,19 +143,15 @@ final class HttpTransport implements Transport {
             order.noteAttempt(address);
             attempt.onOverdue(() -> avoid(address));
             try {
-                return new Connection(attempt, address, trust, Math.min(connectTimeout, share));
+                return new Connection(attempt, address, choice, trust, Math.min(connectTimeout, share));
             } catch (IOException error) {
                 if (!attempt.isCancelled()) {
                     order.noteFailure(address);
                 }
                 failure = failure == null || error instanceof SSLException ? error : failure;
             }
-        } while (addresses.hasNext() && !isOver(attempt));
-        if (answer.isFresh()) {
-            throw failure;
-        }
-        throw new NoResponse(false, explain(attempt, failure),
-                "check DNS, because the client could try only the node's last known addresses");
+        } while (addresses.hasNext() && !isOver(attempt) && choice.replacement() == null);
+        throw failure;
     }
 
     /** Tries the address last, and closes the idle connections to it, each of which could waste another attempt. */
@@ -150,7 +169,7 @@ final class HttpTransport implements Transport {
             Connection connection = idle.next();
             if (connection.node.equals(node)) {
                 idle.remove();
-                if (connection.resume()) {
+                if (!connection.isOutdated() && connection.resume()) {
                     return connection;
                 }
                 connection.close();

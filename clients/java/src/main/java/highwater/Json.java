@@ -53,9 +53,18 @@ record Json(Map<String, Object> fields) {
         return integer(name).min(BigInteger.valueOf(Long.MAX_VALUE)).longValue();
     }
 
+    /** Returns the strings of an array, and the text of its numbers. */
+    List<String> texts(String name) {
+        return items(name, String.class);
+    }
+
     List<Json> objects(String name) {
+        return items(name, Json.class);
+    }
+
+    private <T> List<T> items(String name, Class<T> type) {
         List<?> items = fields.get(name) instanceof List<?> list ? list : List.of();
-        return items.stream().filter(Json.class::isInstance).map(Json.class::cast).toList();
+        return items.stream().filter(type::isInstance).map(type::cast).toList();
     }
 
     private static final class Parser {

@@ -6,10 +6,10 @@ import java.util.Map;
 
 /**
  * The result of one attempt. The body is that of a success or of a node's error, and otherwise null. If there was no
- * response, the status is 0 and the cause is the network error.
+ * response, the status is 0 and the cause is the network error. The source and the cause may be null.
  */
 record Reply(Kind kind, int status, Map<String, String> headers, Json body, String message, String hint,
-        Throwable cause) {
+        Throwable cause, Transport.Source source) {
     /** {@code REJECTED} is final. The last two may be retried. */
     enum Kind { SUCCESS, REJECTED, NOT_APPLIED, UNKNOWN }
 
@@ -17,26 +17,32 @@ record Reply(Kind kind, int status, Map<String, String> headers, Json body, Stri
         int status = response.status();
         Json body = Json.parse(response.body());
         if (body != null && status < 300) {
-            return new Reply(Kind.SUCCESS, status, response.headers(), body, "", "", null);
+            return new Reply(Kind.SUCCESS, status, response.headers(), body, "", "", null, response.source());
         }
         if (body == null || body.text("code").isEmpty() || body.text("outcome").isEmpty()) {
             // A proxy may have forwarded the request, unless it redirected or rejected it.
             return new Reply(status >= 300 && status < 500 ? Kind.NOT_APPLIED : Kind.UNKNOWN, status,
                     response.headers(), null, node + " returned HTTP " + status + " without a Highwater response body",
-                    "check that the URL points to a node's API port, and check any proxy in between", null);
+                    "check that the URL points to a node's API port, and check any proxy in between", null,
+                    response.source());
         }
         Kind notApplied = body.isTrue("retryable") || status >= 500 ? Kind.NOT_APPLIED : Kind.REJECTED;
         String code = body.text("code");
         return new Reply(body.text("outcome").equals("not_applied") ? notApplied : Kind.UNKNOWN, status,
                 response.headers(), body, node + " returned " + code + ": " + body.text("detail"),
                 body.text("hint").isEmpty() ? "run `highwater errors " + code + "` for the fix" : body.text("hint"),
-                null);
+                null, response.source());
     }
 
     static Reply of(Node node, Transport.NoResponse failure) {
         String summary = failure.sent ? node + " sent no complete response" : "cannot connect to " + node;
         return new Reply(failure.sent ? Kind.UNKNOWN : Kind.NOT_APPLIED, 0, Map.of(), null,
-                summary + " (" + failure.getMessage() + ")", failure.hint, failure.getCause());
+                summary + " (" + failure.getMessage() + ")", failure.hint, failure.getCause(), null);
+    }
+
+    /** Returns a failure that is handled like a connection that could not be opened. The cause may be null. */
+    static Reply notSent(String message, String hint, Throwable cause) {
+        return new Reply(Kind.NOT_APPLIED, 0, Map.of(), null, message, hint, cause, null);
     }
 
     /** Returns the error of a call that no node served. {@code last} is null if no attempt has ended. */
@@ -57,8 +63,32 @@ record Reply(Kind kind, int status, Map<String, String> headers, Json body, Stri
         return message + "; " + hint;
     }
 
+    /** Returns the same response with another interpretation. */
+    Reply with(Kind newKind, String newMessage, String newHint) {
+        return new Reply(newKind, status, headers, body, newMessage, newHint, cause, source);
+    }
+
+    /** Returns whether this is a node's error with that code. */
+    boolean hasCode(String code) {
+        return kind != Kind.SUCCESS && body != null && body.text("code").equals(code);
+    }
+
     boolean isUnauthenticated() {
-        return kind != Kind.SUCCESS && body != null && body.text("code").equals("unauthenticated");
+        return hasCode("unauthenticated");
+    }
+
+    boolean isOtherCluster() {
+        return hasCode("other_cluster");
+    }
+
+    /** Returns whether this is a success that names a different cluster. */
+    boolean reportsOtherThan(String cluster) {
+        String reported = kind == Kind.SUCCESS ? body.text("cluster") : "";
+        return !reported.isEmpty() && !reported.equals(cluster);
+    }
+
+    boolean isFromLastAddress() {
+        return source != null && source.isLastAddress();
     }
 
     /** Returns how long to leave the node alone after this failure. */

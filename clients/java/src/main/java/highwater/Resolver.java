@@ -1,16 +1,18 @@
 package highwater;
 
+import highwater.HostName.Found;
 import highwater.SharedTask.Run;
 import highwater.Transport.NoResponse;
 import java.io.IOException;
+import java.io.InterruptedIOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.SocketTimeoutException;
-import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
-import java.util.concurrent.atomic.AtomicReference;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.function.LongSupplier;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
@@ -19,122 +21,66 @@ import java.util.stream.Stream;
  * Finds the addresses for a new connection, and keeps each name's last addresses for a DNS outage.
  *
  * <p>A lookup runs in the background, because it has no timeout and ignores interrupts. An answer from the JVM's own
- * cache looks like any other, so it counts as fresh.
+ * cache looks like any other, so it counts as a successful lookup.
  */
 final class Resolver {
     static final String HINT = "check the spelling of the host name, and DNS";
+    static final String LAST_ADDRESS_HINT =
+            "check DNS, because the client could try only the node's last known addresses";
+    /** The mark of a URL that has no unconfirmed refusal. It is later than any other. */
+    static final long NO_MARK = Long.MAX_VALUE;
     /**
      * A client that knows no cluster waits for the lookup if the last addresses are older, in nanoseconds.
      * Test: {@code clientWithoutClusterUsesOnlyRecentAddresses}.
      */
-    private static final long UNPROBED_AGE_MAX = 60_000_000_000L;
-    /**
-     * An answer that has missed the refresh wait counts as fresh for this many nanoseconds.
-     * Test: {@code lateAnswerIsFreshForOneSecond}.
-     */
-    private static final long LATE_ANSWER_AGE_MAX = 1_000_000_000L;
-    /**
-     * An answer that follows a dispute counts as fresh for this many nanoseconds.
-     * Test: {@code answerThatFollowsDisputeIsFreshForOneMinute}.
-     */
-    private static final long CONFIRMED_AGE_MAX = 60_000_000_000L;
+    private static final long AGE_MAX_WITHOUT_CLUSTER = 60_000_000_000L;
 
     /** The name service, which tests replace. */
     interface Dns {
         InetAddress[] lookup(String host) throws Exception;
     }
 
-    /** The addresses to connect to. Unless they are fresh, the lookup has failed or not ended. */
-    record Answer(List<InetSocketAddress> addresses, boolean isFresh) {}
-
-    /** The result of a lookup that ended at {@code time} on {@link #clock}. A late one has missed the refresh wait. */
-    private record Found(InetAddress[] addresses, long time, boolean isLate) {
-        List<InetSocketAddress> of(Node node) {
-            return Stream.of(addresses).map(address -> new InetSocketAddress(address, node.port())).toList();
-        }
-    }
-
-    private final class Host {
-        final SharedTask<Found> lookup;
-        /** The result of the latest successful lookup, or null. */
-        volatile Found last;
-        /** The start of the first probe of the current dispute, on {@link #clock}, or null. */
-        final AtomicReference<Long> disputedSince = new AtomicReference<>();
-
-        Host(String name) {
-            lookup = new SharedTask<>(() -> {
-                long start = Background.now();
-                InetAddress[] addresses = dns.lookup(name);
-                last = new Found(addresses, clock.getAsLong(), Background.now() - start >= refreshWait);
-                if (!last.isLate) {
-                    disputedSince.set(null);
-                }
-                return last;
-            });
-        }
-
-        /** Returns whether the answer followed a dispute, and is still fresh at that time. */
-        boolean isConfirmed(Found answer, long time) {
-            Long since = disputedSince.get();
-            return since != null && answer.time - since > 0 && time - answer.time < CONFIRMED_AGE_MAX;
-        }
-    }
-
     private final Dns dns;
     private final Nodes nodes;
     private final Fence fence;
-    private final Prober prober;
     private final long refreshWait;
     /** The time in nanoseconds. */
     private final LongSupplier clock;
-    /** Guarded by {@code this}. */
-    private final Map<String, Host> hosts = new HashMap<>();
+    /** Changes only under the lock of {@code this}. */
+    private final Map<String, HostName> names = new ConcurrentHashMap<>();
+    /** The number of successful lookups. It orders lookups and refusals, which may have the same time on a clock. */
+    private final AtomicLong answers = new AtomicLong();
+    /** A URL's mark is the value of {@link #answers} at its first refusal that DNS has not confirmed. */
+    private final Map<Node, Long> marks = new ConcurrentHashMap<>();
 
-    Resolver(Dns dns, Nodes nodes, Fence fence, Prober prober, Timing timing, LongSupplier clock) {
+    Resolver(Dns dns, Nodes nodes, Fence fence, Timing timing, LongSupplier clock) {
         this.dns = dns;
         this.nodes = nodes;
         this.fence = fence;
-        this.prober = prober;
         this.refreshWait = timing.refreshWait();
         this.clock = clock;
     }
 
     /** Returns at least one address of the attempt's node. A {@link NoResponse} names DNS as the cause. */
-    Answer resolve(Attempt attempt) throws IOException, NoResponse {
+    Addresses resolve(Attempt attempt) throws IOException, NoResponse {
         Node node = attempt.node;
         if (node.hasIpAddress()) {
-            return new Answer(List.of(new InetSocketAddress(InetAddress.getByName(node.host()), node.port())), true);
+            return Addresses.fresh(List.of(new InetSocketAddress(InetAddress.getByName(node.host()), node.port())));
         }
         long began = clock.getAsLong();
-        Run<Found> lookup = startLookup(node.host());
-        attempt.await(lookup.result(), lookup.start() + refreshWait);
-        if (lookup.hasSucceeded()) {
-            return answerOf(lookup, node, HINT);
-        }
-        Host host = knownHost(node);
-        Found last = host == null ? null : host.last;
-        String cluster = fence.cluster();
-        if (last == null || cluster == null && began - last.time > UNPROBED_AGE_MAX) {
+        Run<Found> lookup = refresh(attempt);
+        if (!lookup.hasSucceeded()) {
+            HostName name = knownName(node);
+            Found last = name == null ? null : name.last();
+            if (last != null && (fence.cluster() != null || began - last.time() <= AGE_MAX_WITHOUT_CLUSTER)) {
+                return Addresses.last(name, last, node.port());
+            }
             attempt.await(lookup.result(), attempt.until);
-            return answerOf(lookup, node, HINT);
         }
-        // If every lookup is slow, the client must still follow a restored cluster under the same names.
-        if (last.isLate && began - last.time < LATE_ANSWER_AGE_MAX || host.isConfirmed(last, began)) {
-            return new Answer(last.of(node), true);
+        if (!lookup.hasSucceeded()) {
+            throw new NoResponse(false, failureOf(lookup), HINT);
         }
-        if (cluster == null) {
-            return new Answer(last.of(node), false);
-        }
-        try {
-            long probeStart = clock.getAsLong();
-            List<InetSocketAddress> passed = prober.select(attempt, last.of(node), cluster,
-                    () -> host.disputedSince.compareAndSet(null, probeStart));
-            host.disputedSince.set(null);
-            return new Answer(passed, false);
-        } catch (Prober.NonePassed failure) {
-            // The lookup may have succeeded during the probes.
-            return answerOf(lookup, node, "check DNS, because " + failure.getMessage());
-        }
+        return Addresses.fresh(lookup.result().join().withPort(node.port()));
     }
 
     /** Starts a lookup of each node's name, so that a node that the client has not used yet has last addresses. */
@@ -143,41 +89,111 @@ final class Resolver {
                 .forEach(this::startLookup);
     }
 
-    /** Makes the next use of a last address send a new probe. */
-    void forgetProbes() {
-        prober.forget();
+    /** Returns and clears the URL's mark, so that only consecutive refusals keep it. */
+    long takeMark(Node node) {
+        Long mark = marks.isEmpty() ? null : marks.remove(node);
+        return mark == null ? NO_MARK : mark;
     }
 
-    /** Returns the answer of the lookup, and throws if the lookup has failed or not ended. */
-    private static Answer answerOf(Run<Found> lookup, Node node, String hint) throws NoResponse {
-        if (lookup.hasSucceeded()) {
-            return new Answer(lookup.result().join().of(node), true);
+    /**
+     * Confirms the name of a URL that has refused the attempt: a lookup must have succeeded since its refusals began.
+     * Otherwise this throws the lookup's failure, and leaves the URL marked. {@code taken} is from {@link #takeMark}.
+     */
+    void confirm(Attempt attempt, long taken) throws IOException {
+        Node node = attempt.node;
+        if (node.hasIpAddress()) {
+            return;
         }
+        long mark = marks.merge(node, Math.min(taken, answers.get()), Math::min);
+        if (!hasAnswerSince(node, mark)) {
+            Run<Found> lookup = refresh(attempt);
+            if (!hasAnswerSince(node, mark)) {
+                throw failureOf(lookup);
+            }
+        }
+        marks.remove(node);
+    }
+
+    /** Returns whether the latest answer for the node's name contains the address. */
+    boolean hasAddress(Node node, InetSocketAddress address) {
+        Found last = lastAnswer(node);
+        return last != null && last.addresses().contains(address.getAddress());
+    }
+
+    /** Returns the nodes in the order for a new call. The state of DNS may move one of them to the front. */
+    List<Node> orderForCall(List<Node> usable) {
+        Node first = firstForCall(usable);
+        return first == usable.get(0) ? usable : Stream.concat(Stream.of(first), usable.stream()).distinct().toList();
+    }
+
+    private Node firstForCall(List<Node> usable) {
+        // A lookup can take longer than a call, so a later call must return to the URL that it has confirmed.
+        if (!marks.isEmpty()) {
+            for (Node node : nodes.configured) {
+                if (usable.contains(node) && hasAnswerSince(node, marks.getOrDefault(node, NO_MARK))) {
+                    return node;
+                }
+            }
+        }
+        Node first = usable.get(0);
+        HostName name = names.get(first.host());
+        if (name == null || !name.hasFailed()) {
+            return first;
+        }
+        // The operator may have deleted the old cluster's names.
+        return Stream.concat(nodes.configured.stream().filter(usable::contains), usable.stream())
+                .filter(this::resolves).findFirst().orElse(first);
+    }
+
+    private boolean resolves(Node node) {
+        HostName name = names.get(node.host());
+        return name != null && name.resolves();
+    }
+
+    private boolean hasAnswerSince(Node node, long mark) {
+        Found last = lastAnswer(node);
+        return last != null && last.serial() > mark;
+    }
+
+    private Found lastAnswer(Node node) {
+        HostName name = names.get(node.host());
+        return name == null ? null : name.last();
+    }
+
+    /** Starts or joins a lookup, and waits for it until the refresh wait has passed since its start. */
+    private Run<Found> refresh(Attempt attempt) throws InterruptedIOException {
+        Run<Found> lookup = startLookup(attempt.node.host());
+        attempt.await(lookup.result(), lookup.start() + refreshWait);
+        return lookup;
+    }
+
+    private static IOException failureOf(Run<Found> lookup) {
         Throwable error = lookup.error();
         if (error == null) {
-            throw new NoResponse(false, new SocketTimeoutException("the DNS lookup timed out"), hint);
+            return new SocketTimeoutException("the DNS lookup timed out");
         }
-        throw new NoResponse(false, error instanceof IOException cause ? cause : new IOException(error), hint);
+        return error instanceof IOException cause ? cause : new IOException(error);
     }
 
-    /** Returns the node's host if its last addresses may be used, or null. */
-    private synchronized Host knownHost(Node node) {
+    /** Returns the node's name if its last addresses may be used, or null. */
+    private HostName knownName(Node node) {
         // An advertised address that the client has not accepted may be another server, which must not get the token.
-        if (!nodes.known().contains(node)) {
-            return null;
-        }
-        return hosts.get(node.host());
+        return nodes.known().contains(node) ? names.get(node.host()) : null;
     }
 
-    private synchronized Run<Found> startLookup(String name) {
-        if (!hosts.containsKey(name)) {
+    private synchronized Run<Found> startLookup(String host) {
+        if (!names.containsKey(host)) {
             forgetFormerNodes();
+            names.put(host, new HostName(
+                    () -> new Found(List.of(dns.lookup(host)), clock.getAsLong(), answers.incrementAndGet())));
         }
-        return hosts.computeIfAbsent(name, Host::new).lookup.start();
+        return names.get(host).lookUp();
     }
 
     private void forgetFormerNodes() {
-        Set<String> names = nodes.known().stream().map(Node::host).collect(Collectors.toSet());
-        hosts.entrySet().removeIf(entry -> !names.contains(entry.getKey()) && !entry.getValue().lookup.isRunning());
+        List<Node> known = nodes.known();
+        Set<String> hosts = known.stream().map(Node::host).collect(Collectors.toSet());
+        names.entrySet().removeIf(entry -> !hosts.contains(entry.getKey()) && !entry.getValue().isLookingUp());
+        marks.keySet().retainAll(known);
     }
 }

@@ -6,6 +6,8 @@ import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.stream.Collectors;
 
 /** Decides when the next attempt of one request starts, and on which node. It has no clock and no lock. */
 final class Schedule {
@@ -34,6 +36,8 @@ final class Schedule {
     private final Map<Node, Candidate> candidates = new LinkedHashMap<>();
     /** The oldest first. */
     private final List<Attempt> inFlight = new ArrayList<>();
+    /** The nodes with a failure. Attempts keep the set, so it is replaced instead of changed. */
+    private Set<Node> failed = Set.of();
 
     Schedule(List<Node> nodes, Timing timing, long until) {
         this.until = until;
@@ -66,7 +70,7 @@ final class Schedule {
     Attempt start(long now) {
         Candidate candidate = nextCandidate(now);
         candidate.readyAt = now;
-        var attempt = new Attempt(candidate.node, now, until, !inFlight.isEmpty());
+        var attempt = new Attempt(candidate.node, now, until, !inFlight.isEmpty(), failed);
         inFlight.add(attempt);
         return attempt;
     }
@@ -84,6 +88,7 @@ final class Schedule {
         Candidate candidate = candidates.get(node);
         candidate.readyAt = Math.max(candidate.readyAt, now + failure.backoff(candidate.failures));
         candidate.failures++;
+        failed = candidates.keySet().stream().filter(one -> failures(one) > 0).collect(Collectors.toSet());
     }
 
     /** Returns the node that can be tried soonest. One without an attempt in flight wins a tie. */

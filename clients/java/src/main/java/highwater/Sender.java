@@ -2,6 +2,7 @@ package highwater;
 
 import java.net.SocketException;
 import java.util.HashMap;
+import java.util.HexFormat;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
@@ -10,6 +11,7 @@ import java.util.concurrent.ConcurrentHashMap;
 final class Sender {
     /** The shortest timeout that a node accepts. */
     static final long NODE_TIMEOUT_MIN = 10;
+    private static final int CLUSTER_ID_DIGITS = 32;
 
     /**
      * A request of the HTTP API. The path may have a query, the body may be empty, and the key may be null. An optional
@@ -25,6 +27,16 @@ final class Sender {
         boolean isWrite() {
             return !method.equals("GET");
         }
+
+        boolean isLease() {
+            return method.equals("POST") && path.endsWith("/leases");
+        }
+
+        /** Returns the name of the sequence in the path, or "" if there is none. */
+        String sequence() {
+            String prefix = Leases.path("");
+            return path.startsWith(prefix) ? path.substring(prefix.length()).split("[/?]", 2)[0] : "";
+        }
     }
 
     private final Transport transport;
@@ -37,12 +49,38 @@ final class Sender {
         this.token = token;
     }
 
-    /** Sends the request. If the node rejects the token and its file has a new one, the failure may be retried. */
-    Reply send(Request request, Attempt attempt) {
+    /**
+     * Sends the request, and names the cluster unless it is null. If the node rejects the token and its file has a new
+     * one, the failure may be retried.
+     */
+    Reply send(Request request, Attempt attempt, String cluster) {
         String secret = token.secret();
+        Reply reply = send(request, attempt, cluster, secret);
+        if (reply.isFromLastAddress() && !isFromNode(request, reply)) {
+            avoid(attempt.node, reply);
+            return otherService(attempt.node, reply);
+        }
+        if (!reply.isUnauthenticated()) {
+            return reply;
+        }
+        String hint = secret == null
+                ? "this client has no token: set token, tokenFile or HIGHWATER_TOKEN_FILE"
+                : "check that the token belongs to this cluster and has not expired or been revoked";
+        return reply.with(token.reload(secret, attempt) ? Reply.Kind.NOT_APPLIED : reply.kind(), reply.message(), hint);
+    }
+
+    /** Sends the request, and never waits for the token file. */
+    Reply sendWithoutReload(Request request, Attempt attempt, String cluster) {
+        return send(request, attempt, cluster, token.secret());
+    }
+
+    private Reply send(Request request, Attempt attempt, String cluster, String secret) {
         var headers = new HashMap<String, String>();
         if (secret != null) {
             headers.put("authorization", "Bearer " + secret);
+        }
+        if (cluster != null && isClusterId(cluster)) {
+            headers.put("highwater-cluster", cluster);
         }
         if (request.key() != null) {
             headers.put("idempotency-key", request.key());
@@ -57,24 +95,41 @@ final class Sender {
         headers.put("highwater-hedged", String.valueOf(attempt.isHedge));
         String separator = request.path().contains("?") ? "&" : "?";
         String query = separator + "timeout=" + nodeTimeout(request, attempt) + "ms";
-        Reply reply = transmit(request, attempt, query, headers);
-        if (!reply.isUnauthenticated()) {
-            return reply;
+        return transmit(request, attempt, query, headers);
+    }
+
+    /** The id may come from any server's response, which must not be able to add headers. */
+    private static boolean isClusterId(String text) {
+        for (int index = 0; index < text.length(); index++) {
+            if (!HexFormat.isHexDigit(text.charAt(index))) {
+                return false;
+            }
         }
-        String hint = secret == null
-                ? "this client has no token: set token, tokenFile or HIGHWATER_TOKEN_FILE"
-                : "check that the token belongs to this cluster and has not expired or been revoked";
-        Reply.Kind kind = token.reload(secret, attempt) ? Reply.Kind.NOT_APPLIED : reply.kind();
-        return new Reply(kind, reply.status(), reply.headers(), reply.body(), reply.message(), hint, null);
+        return text.length() == CLUSTER_ID_DIGITS;
+    }
+
+    private static boolean isFromNode(Request request, Reply reply) {
+        if (reply.kind() == Reply.Kind.SUCCESS && request.isLease()) {
+            return reply.body().hasInteger("first") && !reply.body().text("cluster").isEmpty();
+        }
+        return reply.body() != null;
+    }
+
+    /** Returns the failure for a response from a last address, which may belong to another service by now. */
+    private static Reply otherService(Node node, Reply reply) {
+        String message = node + " returned HTTP " + reply.status() + " without a Highwater response body";
+        return reply.status() < 300
+                ? Reply.notSent(message, Resolver.LAST_ADDRESS_HINT, null)
+                : reply.with(reply.kind(), message, Resolver.LAST_ADDRESS_HINT);
     }
 
     private static long nodeTimeout(Request request, Attempt attempt) {
-        // A node reports its cluster without waiting for its peers, and a probe needs nothing else.
+        long left = attempt.until - attempt.start;
+        // A node reports its cluster without waiting for its peers. Only a status poll needs their replies.
         if (request == Request.CLUSTER) {
-            return attempt.probed != null ? NODE_TIMEOUT_MIN : 50;
+            return attempt.address == null ? 50 : Math.max(left / 2, NODE_TIMEOUT_MIN);
         }
         // The node's own error must arrive in time.
-        long left = attempt.until - attempt.start;
         return Math.max(left - Math.min(250, left / 5), NODE_TIMEOUT_MIN);
     }
 
@@ -96,6 +151,13 @@ final class Sender {
             return Reply.of(attempt.node, failure);
         } finally {
             inFlight.remove(attempt);
+        }
+    }
+
+    /** Closes the idle connections to the node, and makes the next one avoid the address that sent the reply. */
+    void avoid(Node node, Reply reply) {
+        if (reply.source() != null) {
+            transport.avoid(node, reply.source().address());
         }
     }
 

@@ -70,16 +70,19 @@ final class Survey {
 
     private final BlockingQueue<Report> arrivals = new LinkedBlockingQueue<>();
     private final Sender sender;
+    private final OtherCluster otherCluster;
     private final String pinned;
 
-    private Survey(Sender sender, String pinned) {
+    private Survey(Sender sender, OtherCluster otherCluster, String pinned) {
         this.sender = sender;
+        this.otherCluster = otherCluster;
         this.pinned = pinned;
     }
 
     /** Returns one report per node. Throws if some nodes are pending at {@code until} and no other is usable. */
-    static List<Report> run(Sender sender, List<Node> nodes, String pinned, Timing timing, long until) {
-        var survey = new Survey(sender, pinned);
+    static List<Report> run(Sender sender, OtherCluster otherCluster, List<Node> nodes, String pinned, Timing timing,
+            long until) {
+        var survey = new Survey(sender, otherCluster, pinned);
         List<Dispatcher> probes = nodes.stream().map(node -> survey.probe(node, timing, until)).toList();
         try {
             probes.forEach(probe -> Background.THREADS.execute(probe::run));
@@ -131,7 +134,7 @@ final class Survey {
     private Dispatcher probe(Node node, Timing timing, long until) {
         var schedule = new Schedule(List.of(node), timing, until);
         // The retries of the client's calls must not delay the check.
-        return new Dispatcher(sender, Sender.Request.CLUSTER, schedule, new RetryLimiter(), this::receive);
+        return new Dispatcher(otherCluster::sendCheck, sender::isClosed, schedule, new RetryLimiter(), this::receive);
     }
 
     private Phase receive(Result result) {

@@ -33,6 +33,7 @@ final class Topology {
 
     private final Nodes nodes;
     private final Sender sender;
+    private final OtherCluster otherCluster;
     private final Fence fence;
     private final Timing timing;
     private final Runnable onMismatch;
@@ -45,9 +46,10 @@ final class Topology {
     private boolean isFenced;
 
     /** {@code onMismatch} runs if a check finds that the buffered ids may come from the wrong cluster. */
-    Topology(Nodes nodes, Sender sender, Fence fence, Timing timing, Runnable onMismatch) {
+    Topology(Nodes nodes, Sender sender, OtherCluster otherCluster, Fence fence, Timing timing, Runnable onMismatch) {
         this.nodes = nodes;
         this.sender = sender;
+        this.otherCluster = otherCluster;
         this.fence = fence;
         this.timing = timing;
         this.onMismatch = onMismatch;
@@ -103,7 +105,7 @@ final class Topology {
             return;
         }
         Background.THREADS.execute(() -> {
-            Reply reply = sender.send(Sender.Request.CLUSTER, Attempt.single(node, timing.deadline()));
+            Reply reply = otherCluster.send(Sender.Request.CLUSTER, Attempt.single(node, timing.deadline()));
             Report report = Report.of(node, reply, fence.pinned);
             if (report.isMember() && fence.conflict(report.cluster(), report.epoch()) == null) {
                 learn(reply.body());
@@ -130,7 +132,7 @@ final class Topology {
 
     private void runCheck(long until) {
         try {
-            apply(Survey.run(sender, nodes.known(), fence.pinned, timing, until));
+            apply(Survey.run(sender, otherCluster, nodes.known(), fence.pinned, timing, until));
             isFenced = false;
         } catch (Fenced error) {
             // All buffered ids of a pinned client are from the right cluster.

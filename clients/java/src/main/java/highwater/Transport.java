@@ -1,5 +1,6 @@
 package highwater;
 
+import java.net.InetSocketAddress;
 import java.util.Map;
 
 /** The interface between the client and the network, which the fake cluster replaces. */
@@ -16,8 +17,18 @@ interface Transport {
     /** Closes the idle connections, and closes each other one when its request ends. */
     default void disconnect() {}
 
-    /** A complete response. Header names are in lowercase. */
-    record Response(int status, Map<String, String> headers, String body) {}
+    /** Closes the idle connections to the node, and makes its next connection start with another address. */
+    default void avoid(Node node, InetSocketAddress address) {}
+
+    /** The address that sent a response, and whether it is a last address that no later answer has confirmed. */
+    record Source(InetSocketAddress address, boolean isLastAddress) {}
+
+    /** A complete response. Header names are in lowercase. Without a network, the source is null. */
+    record Response(int status, Map<String, String> headers, String body, Source source) {
+        Response(int status, Map<String, String> headers, String body) {
+            this(status, headers, body, null);
+        }
+    }
 
     /** The reason that a request got no complete response. */
     final class NoResponse extends Exception {

@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertInstanceOf;
+import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import com.sun.net.httpserver.HttpServer;
@@ -12,22 +13,20 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.ServerSocket;
+import java.net.Socket;
 import java.net.SocketTimeoutException;
 import java.net.UnknownHostException;
-import java.nio.file.Files;
 import java.nio.file.Path;
-import java.nio.file.attribute.PosixFilePermissions;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
-import java.util.concurrent.Callable;
 import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicLong;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
-/** Host names during a DNS outage. The servers close each connection, so every request needs a lookup. */
+/** Host names in a DNS outage. By default the servers close each connection, so every request needs a lookup. */
 class ResolverTest extends Support {
     private static final String FIRST = "127.0.0.1";
     private static final String SECOND = "127.0.0.2";
@@ -42,48 +41,45 @@ class ResolverTest extends Support {
 
     private final AtomicLong millis = new AtomicLong();
     private final List<String> lookups = new CopyOnWriteArrayList<>();
-    /** Each probe as its address, target, {@code Host} header and authorization. */
-    private final List<String> probes = new CopyOnWriteArrayList<>();
+    /** The client's port of each request, which identifies its connection. */
+    private final List<Integer> connections = new CopyOnWriteArrayList<>();
     private final Semaphore gate = new Semaphore(0);
     private final Resolver.Dns hanging = host -> {
         gate.acquire();
         return InetAddress.getAllByName(FIRST);
     };
     private volatile Resolver.Dns dns = answering(FIRST);
-    private volatile Callable<Response> status = () -> member("own");
+    /** The response of the first server, or null for its address. */
+    private volatile Response override;
+    private volatile boolean keepsAlive;
     private int port;
     private Node node;
     private Nodes nodes;
     private Fence fence = new Fence("own");
     private Token token = new Token("secret", null);
     private Path ca;
+    private Resolver resolver;
     private Sender sender;
 
     @BeforeEach
     void listen() throws IOException {
-        port = listen(FIRST, () -> status.call());
+        port = listen(FIRST);
         node = new Node(false, "node.invalid", port, "");
         afterTest(() -> gate.release(1_000));
     }
 
-    /** Starts a server that responds to any request except a probe with its own address. Returns its port. */
-    private int listen(String address, Callable<Response> onProbe) throws IOException {
+    /** Starts a server that responds with its own address. Returns its port. */
+    private int listen(String address) throws IOException {
         HttpServer server = HttpServer.create(new InetSocketAddress(address, port), 0);
         server.setExecutor(Background.THREADS);
         server.createContext("/", exchange -> {
-            var response = new Response(200, Map.of(), "{\"address\":\"" + address + "\"}");
-            if (exchange.getRequestURI().getPath().endsWith("/v1/cluster")) {
-                var headers = exchange.getRequestHeaders();
-                probes.add(String.join(" ", address, exchange.getRequestURI().toString(), headers.getFirst("host"),
-                        headers.getFirst("authorization")));
-                try {
-                    response = onProbe.call();
-                } catch (Exception error) {
-                    throw new IOException(error);
-                }
-            }
+            connections.add(exchange.getRemoteAddress().getPort());
+            var own = new Response(200, Map.of(), "{\"address\":\"" + address + "\"}");
+            Response response = override != null && address.equals(FIRST) ? override : own;
             byte[] body = response.body().getBytes(UTF_8);
-            exchange.getResponseHeaders().add("connection", "close");
+            if (!keepsAlive) {
+                exchange.getResponseHeaders().add("connection", "close");
+            }
             exchange.sendResponseHeaders(response.status(), body.length);
             exchange.getResponseBody().write(body);
             exchange.close();
@@ -115,8 +111,7 @@ class ResolverTest extends Support {
 
     private void connect(Timing timing) {
         nodes = new Nodes(List.of(node.toString()));
-        var prober = new Prober(attempt -> sender.send(Sender.Request.CLUSTER, attempt), timing, this::nanos);
-        var resolver = new Resolver(this::lookUp, nodes, fence, prober, timing, this::nanos);
+        resolver = new Resolver(this::lookUp, nodes, fence, timing, this::nanos);
         sender = new Sender(new HttpTransport(new Trust(ca, null, timing), resolver, timing.deadline()), token);
         afterTest(sender::close);
     }
@@ -125,8 +120,8 @@ class ResolverTest extends Support {
     private void beginOutage(Timing timing, Resolver.Dns faulty) {
         connect(timing);
         assertEquals(Reply.Kind.SUCCESS, send().kind());
-        // With a short refresh wait, the answer is late, and the request may have sent a probe.
-        millis.addAndGet(1_000);
+        sender.disconnect();
+        connections.clear();
         dns = faulty;
     }
 
@@ -139,7 +134,32 @@ class ResolverTest extends Support {
     }
 
     private Reply send(Node target) {
-        return sender.send(READ, Attempt.single(target, PATIENCE.toMillis()));
+        return sender.send(READ, attempt(target), null);
+    }
+
+    private static Attempt attempt(Node target) {
+        return Attempt.single(target, PATIENCE.toMillis());
+    }
+
+    private OtherCluster otherCluster() {
+        return new OtherCluster(sender, resolver, nodes, fence);
+    }
+
+    /** Lets one lookup of each name end with this name server. */
+    private void lookUpWith(Resolver.Dns server) throws Exception {
+        var held = new Semaphore(0);
+        afterTest(() -> held.release(1_000));
+        dns = host -> {
+            held.acquire();
+            return server.lookup(host);
+        };
+        var waiting = nodes.known().stream().filter(one -> !one.hasIpAddress())
+                .map(one -> Task.start(() -> resolver.resolve(attempt(one)))).toList();
+        waitUntil(() -> held.getQueueLength() == waiting.size());
+        held.release(waiting.size());
+        for (Task<Addresses> task : waiting) {
+            waitUntil(task.result()::isDone);
+        }
     }
 
     private static void assertReaches(String address, Reply reply) {
@@ -168,22 +188,20 @@ class ResolverTest extends Support {
     }
 
     @Test
-    void freshAnswerWinsWithoutProbe() throws Exception {
-        listen(SECOND, () -> member("own"));
+    void freshAnswerWins() throws Exception {
+        listen(SECOND);
         beginOutage(PATIENT, answering(SECOND));
 
         assertReaches(SECOND, send());
-        assertEquals(List.of(), probes);
     }
 
     @Test
-    void lastAddressNeverExpiresAndItsProbeHasThePrefixTheNameAndTheToken() {
-        node = new Node(false, node.host(), port, "/ids");
+    void lastAddressNeverExpiresAndNeedsNoOtherRequest() {
         beginOutage(PATIENT, FAILING);
         millis.addAndGet(1_000_000_000);
 
         assertReaches(FIRST, send());
-        assertEquals(List.of(FIRST + " /ids/v1/cluster?timeout=10ms node.invalid:" + port + " Bearer secret"), probes);
+        assertEquals(1, connections.size());
     }
 
     @Test
@@ -200,161 +218,173 @@ class ResolverTest extends Support {
     }
 
     @Test
-    void lateAnswerIsFreshForOneSecond() {
-        connect(HASTY);
-        send();
-        dns = hanging;
-        status = () -> member("restored");
-        sender.disconnect();
-
-        millis.addAndGet(999);
-        assertReaches(FIRST, send());
-        millis.addAndGet(1);
-        assertBlamesDns("belongs to cluster restored", send());
-    }
-
-    @Test
-    void answerThatFollowsDisputeIsFreshForOneMinute() throws Exception {
-        beginOutage(HASTY, hanging);
-        sender.disconnect();
-        status = () -> new Response(200, Map.of(), "{}");
-        assertBlamesDns("reports no cluster", send());
-
-        for (Response dispute : List.of(member("restored"), rejection("unauthenticated"))) {
-            // Neither another service nor a dispute that has ended makes this answer fresh.
-            answerLate();
-            millis.addAndGet(3_000);
-            status = () -> dispute;
-            assertBlamesDns("failed its check", send());
-            assertBlamesDns("failed its check", send());
-
-            answerLate();
-            millis.addAndGet(59_999);
-            assertReaches(FIRST, send());
-            millis.addAndGet(1);
-            assertBlamesDns("failed its check", send());
-
-            status = () -> member("own");
-            assertReaches(FIRST, send());
+    void answerEndsPendingConnectionToLastAddress() throws Exception {
+        // The handshake with this server never ends, and the connect timeout does not cover a handshake.
+        var silent = new ServerSocket(port, 50, InetAddress.getByName(SECOND));
+        var moved = new ServerSocket(port, 50, InetAddress.getByName("127.0.0.3"));
+        for (ServerSocket server : List.of(silent, moved)) {
+            server.setSoTimeout((int) PATIENCE.toMillis() / 2);
+            afterTest(server);
         }
-    }
+        node = new Node(true, node.host(), port, "");
+        connect(PATIENT);
+        lookUpWith(answering(SECOND));
+        dns = FAILING;
+        Attempt attempt = attempt(node);
+        afterTest(attempt::cancel);
+        Task.start(() -> sender.send(READ, attempt, null));
+        Socket pending = silent.accept();
+        afterTest(pending);
 
-    /** Ends the hung lookup, and waits until the next one hangs. */
-    private void answerLate() throws Exception {
-        waitUntil(gate::hasQueuedThreads);
-        int started = lookups.size();
-        millis.addAndGet(1);
-        gate.release();
-        waitUntil(() -> {
-            sender.prepare();
-            return lookups.size() > started;
-        });
+        lookUpWith(answering("127.0.0.3"));
+
+        afterTest(moved.accept());
     }
 
     @Test
-    void passedProbeServesOtherConnectionsForOneSecond() {
+    void idleConnectionToLastAddressIsReusedUnlessAnAnswerLacksIt() throws Exception {
+        listen(SECOND);
+        keepsAlive = true;
         beginOutage(PATIENT, FAILING);
-        send();
+        assertTrue(send().isFromLastAddress());
 
-        millis.addAndGet(999);
-        send();
-        assertEquals(1, probes.size());
-        millis.addAndGet(1);
-        send();
-        assertEquals(2, probes.size());
-        // A snapshot's clock may not show how long ago the probe has passed.
-        sender.disconnect();
-        send();
-        assertEquals(3, probes.size());
-    }
+        lookUpWith(answering(SECOND, FIRST));
+        assertFalse(send().isFromLastAddress());
+        assertEquals(connections.get(0), connections.get(1));
 
-    @Test
-    void burstSharesOneProbeThatOutlivesCancelledAttempt() throws Exception {
-        beginOutage(PATIENT, FAILING);
-        status = () -> {
-            gate.acquire();
-            return member("own");
-        };
-        Attempt attempt = Attempt.single(node, PATIENCE.toMillis());
-        Task<Reply> cancelled = Task.start(() -> sender.send(READ, attempt));
-        waitUntil(gate::hasQueuedThreads);
-        Task<Reply> other = Task.start(this::send).awaitBlocked();
-
-        attempt.cancel();
-        assertEquals(Reply.Kind.NOT_APPLIED, cancelled.result().get().kind());
-        gate.release(2);
-
-        assertReaches(FIRST, other.result().get());
-        assertEquals(1, probes.size());
-    }
-
-    @Test
-    void hedgeDoesNotWaitForHungProbe() throws Exception {
-        beginOutage(HASTY, hanging);
-        var held = new Semaphore(0);
-        afterTest(held::release);
-        status = () -> {
-            held.acquire();
-            return member("own");
-        };
-        Task.start(this::send);
-        waitUntil(held::hasQueuedThreads);
-
-        status = () -> member("own");
-
-        assertReaches(FIRST, send());
-    }
-
-    @Test
-    void addressOfAnotherClusterIsNotUsed() {
-        fence = new Fence(null);
-        fence.bind(node, "own", 1);
-        beginOutage(PATIENT, FAILING);
-        status = () -> member("other");
-
-        Reply reply = send();
-
-        assertBlamesDns("belongs to cluster other", reply);
-        assertInstanceOf(UnknownHostException.class, reply.cause());
-    }
-
-    @Test
-    void onlyRedirectOrRejectionByProxyPassesWithoutCluster() {
-        beginOutage(PATIENT, FAILING);
-        for (Response response : List.of(new Response(502, Map.of(), "down"), rejection("not_found"),
-                new Response(200, Map.of(), "{}"), new Response(200, Map.of(), "welcome"))) {
-            status = () -> response;
-            assertBlamesDns("failed its check", send());
-        }
-        for (Response response : List.of(new Response(404, Map.of(), "{}"), new Response(302, Map.of(), "moved"))) {
-            status = () -> response;
-            sender.disconnect();
-            assertReaches(FIRST, send());
-        }
-    }
-
-    @Test
-    void silentAndForeignAddressesDoNotHideGoodOne() throws Exception {
-        listen(SECOND, () -> member("own"));
-        afterTest(new ServerSocket(port, 50, InetAddress.getByName("127.0.0.3")));
-        dns = answering(FIRST, "127.0.0.3", SECOND);
-        status = () -> member("other");
-        beginOutage(PATIENT, FAILING);
-
+        lookUpWith(answering(SECOND));
+        dns = answering(SECOND);
         assertReaches(SECOND, send());
     }
 
     @Test
-    void rejectedProbeReloadsTheToken() throws Exception {
-        Path file = Files.writeString(directory.resolve("token"), "old");
-        Files.setPosixFilePermissions(file, PosixFilePermissions.fromString("rw-------"));
-        token = new Token(null, file);
-        beginOutage(PATIENT, FAILING);
-        status = () -> probes.get(probes.size() - 1).endsWith("new") ? member("own") : rejection("unauthenticated");
-        Files.writeString(file, "new");
+    void idleConnectionToFreshAddressOutlivesAnAnswerThatLacksIt() throws Exception {
+        keepsAlive = true;
+        connect(PATIENT);
+        send();
 
-        assertBlamesDns("unauthenticated", send());
+        lookUpWith(answering(SECOND));
+
         assertReaches(FIRST, send());
+    }
+
+    @Test
+    void otherServiceAtLastAddressFailsOnlyTheAttemptAndLosesItsConnection() {
+        keepsAlive = true;
+        beginOutage(PATIENT, FAILING);
+        var lease = new Sender.Request("POST", "/v1/sequences/photos/leases", "", null);
+
+        for (Response page : List.of(new Response(200, Map.of(), "welcome"), new Response(200, Map.of(), "{}"),
+                new Response(302, Map.of(), "moved"), new Response(404, Map.of(), "{}"))) {
+            override = page;
+            assertBlamesDns("HTTP " + page.status(), sender.send(lease, attempt(node), null));
+        }
+        override = new Response(502, Map.of(), "down");
+        assertEquals(Reply.Kind.UNKNOWN, sender.send(lease, attempt(node), null).kind());
+        assertEquals(5, connections.stream().distinct().count());
+    }
+
+    @Test
+    void refusalLeavesItsConnectionAndItsAddress() throws Exception {
+        listen(SECOND);
+        keepsAlive = true;
+        dns = answering(FIRST, SECOND);
+        beginOutage(PATIENT, FAILING);
+        override = rejection("other_cluster");
+
+        Reply refused = otherCluster().send(READ, attempt(node));
+
+        assertBlamesDns("another cluster", refused);
+        assertInstanceOf(UnknownHostException.class, refused.cause());
+        assertReaches(SECOND, send());
+    }
+
+    @Test
+    void rejectionAtLastAddressIsRefusalOnlyIfItSuggestsAnotherCluster() {
+        beginOutage(PATIENT, FAILING);
+        fence.accept(new Grant("photos", 1, 1, 1, "own", 1, 1, 1, false), Fence.NO_ID);
+        var known = new Sender.Request("GET", "/v1/sequences/photos?consistency=local", "", null);
+        var unknown = new Sender.Request("GET", "/v1/sequences/videos", "", null);
+
+        override = rejection("unknown_sequence");
+        assertBlamesDns("another cluster", otherCluster().send(known, attempt(node)));
+        assertEquals(Reply.Kind.REJECTED, otherCluster().send(unknown, attempt(node)).kind());
+        override = rejection("unauthenticated");
+        assertBlamesDns("another cluster", otherCluster().send(unknown, attempt(node)));
+
+        dns = answering(FIRST);
+        connections.clear();
+        assertEquals(Reply.Kind.REJECTED, otherCluster().send(known, attempt(node)).kind());
+        assertEquals(1, connections.size());
+    }
+
+    @Test
+    void checkIgnoresAnotherClusterAtLastAddressUntilDnsConfirmsIt() throws Exception {
+        beginOutage(PATIENT, FAILING);
+        for (Response response : List.of(rejection("unauthenticated"), member("restored"))) {
+            override = response;
+            Reply reply = otherCluster().sendCheck(attempt(node));
+            assertEquals(Survey.State.DOWN, Survey.Report.of(node, reply, null).state());
+        }
+
+        lookUpWith(answering(FIRST));
+        dns = FAILING;
+
+        assertEquals(Reply.Kind.SUCCESS, otherCluster().sendCheck(attempt(node)).kind());
+    }
+
+    @Test
+    void onlyAnAnswerAfterTheFirstOfConsecutiveRefusalsConfirms() throws Exception {
+        beginOutage(PATIENT, FAILING);
+        assertThrows(UnknownHostException.class, this::refuse);
+
+        lookUpWith(answering(FIRST));
+        dns = FAILING;
+        refuse();
+        assertThrows(UnknownHostException.class, this::refuse, "a confirmation clears the mark");
+
+        lookUpWith(answering(FIRST));
+        dns = FAILING;
+        assertReaches(FIRST, otherCluster().send(READ, attempt(node)));
+        assertThrows(UnknownHostException.class, this::refuse, "any other reply clears the mark");
+
+        dns = answering(FIRST);
+        refuse();
+    }
+
+    private void refuse() throws IOException {
+        resolver.confirm(attempt(node), resolver.takeMark(node));
+    }
+
+    @Test
+    void callStartsAtListedUrlWhoseConfirmationCameLate() throws Exception {
+        var learned = new Node(false, FIRST, port, "");
+        List<Node> order = List.of(learned, node);
+        beginOutage(PATIENT, FAILING);
+        assertThrows(UnknownHostException.class, this::refuse);
+        assertEquals(order, resolver.orderForCall(order));
+
+        lookUpWith(answering(FIRST));
+
+        assertEquals(List.of(node, learned), resolver.orderForCall(order));
+        assertEquals(List.of(learned), resolver.orderForCall(List.of(learned)));
+    }
+
+    @Test
+    void callStartsAtNameThatResolvesIfTheFirstDoesNot() throws Exception {
+        connect(PATIENT);
+        nodes.learn(Json.parse("""
+                {"members":[{"id":1,"api":"deleted.invalid:1"},{"id":2,"api":"192.0.2.1:1"},
+                 {"id":3,"api":"learned.invalid:1"}]}"""), sender, 0);
+        nodes.demote(node);
+        List<Node> order = nodes.usable();
+
+        for (var expected : List.of(List.of("deleted", "node"), List.of("deleted|node", "learned"),
+                List.of("deleted|node|learned", "deleted"), List.of("node", "deleted"))) {
+            lookUpWith(host -> (host.matches("(" + expected.get(0) + ").*") ? FAILING : answering(FIRST)).lookup(host));
+
+            assertEquals(expected.get(1) + ".invalid", resolver.orderForCall(order).get(0).host(), expected.get(0));
+        }
     }
 
     @Test
@@ -362,11 +392,10 @@ class ResolverTest extends Support {
         fence = new Fence(null);
         beginOutage(PATIENT, FAILING);
 
-        millis.addAndGet(59_000);
+        millis.addAndGet(60_000);
         assertReaches(FIRST, send());
         millis.addAndGet(1);
         assertBlamesDns("node.invalid", send());
-        assertEquals(List.of(), probes);
     }
 
     @Test
@@ -375,7 +404,7 @@ class ResolverTest extends Support {
         dns = hanging;
         connect(HASTY);
 
-        Reply reply = sender.send(READ, Attempt.single(node, 20));
+        Reply reply = sender.send(READ, Attempt.single(node, 20), null);
         assertBlamesDns("DNS lookup timed out", reply);
         assertInstanceOf(SocketTimeoutException.class, reply.cause());
         assertFalse(reply.hint().contains("node"), reply.hint());
@@ -398,7 +427,7 @@ class ResolverTest extends Support {
     }
 
     @Test
-    void addressThatIsNoNodeGetsNoProbeAndIsForgotten() {
+    void addressThatIsNoNodeHasNoLastAddressesAndIsForgotten() {
         connect(PATIENT);
         var advertised = new Node(false, "advertised.invalid", port, "");
         assertReaches(FIRST, send(advertised));
@@ -410,13 +439,12 @@ class ResolverTest extends Support {
 
         assertTrue(nodes.known().contains(advertised));
         assertBlamesDns("advertised.invalid", send(advertised));
-        assertEquals(List.of(), probes);
     }
 
     @Test
     void clientLooksUpMembersThatItHasNotUsed() throws Exception {
         String members = "\"members\":[{\"id\":2,\"api\":\"learned.invalid:" + port + "\"}]";
-        status = () -> new Response(200, Map.of(), "{\"cluster\":\"own\",\"epoch\":1," + members + "}");
+        override = new Response(200, Map.of(), "{\"cluster\":\"own\",\"epoch\":1," + members + "}");
         var builder = withHedgeDelay(PATIENT.hedgeDelay(), builder(node.toString()));
         builder.dns = this::lookUp;
 
@@ -444,7 +472,7 @@ class ResolverTest extends Support {
             sender.disconnect();
             dns = FAILING;
 
-            Reply reply = sender.send(Sender.Request.CLUSTER, Attempt.single(node, PATIENCE.toMillis()));
+            Reply reply = sender.send(Sender.Request.CLUSTER, attempt(node), null);
 
             if (name.equals("node.invalid")) {
                 assertEquals(Reply.Kind.SUCCESS, reply.kind(), reply.describe());

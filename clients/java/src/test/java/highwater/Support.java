@@ -84,7 +84,9 @@ abstract class Support {
 
     /** Returns a builder whose client never hedges, so that a test can hold an attempt back or count attempts. */
     static HighwaterClient.Builder withoutHedging(Transport transport) {
-        return withHedgeDelay(PATIENCE.toMillis(), new HighwaterClient.Builder(Map.of(), transport));
+        var builder = new HighwaterClient.Builder(Map.of(), transport);
+        builder.dns = host -> new InetAddress[] {InetAddress.getLoopbackAddress()};
+        return withHedgeDelay(PATIENCE.toMillis(), builder);
     }
 
     /** Sets the hedge delay, and a deadline that does not expire. */
@@ -124,8 +126,8 @@ abstract class Support {
     static HttpTransport network(Resolver.Dns dns) {
         var timing = Timing.of(PATIENCE.toMillis());
         // The client knows no node of a test, so this transport never uses last addresses.
-        var resolver = new Resolver(dns, new Nodes(List.of("unused.invalid")), new Fence(null),
-                new Prober(null, timing, Background::nanos), timing, Background::nanos);
+        var resolver = new Resolver(dns, new Nodes(List.of("unused.invalid")), new Fence(null), timing,
+                Background::nanos);
         return new HttpTransport(new Trust(null, null, timing), resolver, timing.deadline());
     }
 
