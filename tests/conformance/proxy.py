@@ -3,6 +3,7 @@
 import http.client
 import json
 import socket
+import ssl
 import threading
 import time
 from collections import Counter, defaultdict
@@ -24,6 +25,15 @@ RACES = ("only_first_replies", "first_replies_last")
 class Arrival(NamedTuple):
     port: int
     seconds: float
+
+
+class Page(NamedTuple):
+    status: int
+    content_type: str
+    body: bytes
+
+
+NOT_FOUND = Page(404, "text/html", b"<h1>Not Found</h1>")
 
 
 @dataclass
@@ -68,11 +78,13 @@ class Network:
     """One proxy per node. They share one fault at a time."""
 
     def __init__(self, case, addresses, kill_leader, host):
-        self.host = host
         self.lock = threading.Lock()
         self.kill_leader = kill_leader
         self.fault = None
         self.advertised: dict[str, str] = {}  # replacements for the nodes' addresses in the cluster's status
+        self.old_nodes = False  # whether the proxies remove the header that a node before 0.10.0 ignores
+        self.leases_only = False  # whether the proxies respond to other requests with 404
+        self.tls: ssl.SSLContext | None = None
         self.routes: Counter[str] = Counter()  # the last path segment of each request
         self.leases = []  # the key of each request, whether or not it was forwarded
         self.sequence_read = threading.Event()  # set by the first read of the sequence
@@ -87,7 +99,7 @@ class Network:
         self.accepted = 0  # connections
         self.last_lease_connection = None  # the number of the connection that delivered the latest range
         self.problems = Counter()  # the nodes' error codes
-        self.proxies = [Proxy(case, self, address, claim_port(case)) for address in addresses]
+        self.proxies = [Proxy(case, self, address, host, claim_port(case)) for address in addresses]
         self.urls = [f"http://{host}:{proxy.port}{PREFIX}" for proxy in self.proxies]
         case.addCleanup(lambda: self.fault and self.fault.release())
 
@@ -169,10 +181,10 @@ class Network:
 class Proxy:
     """Forwards the requests at one port to the node at `target`."""
 
-    def __init__(self, case, network, target, port):
+    def __init__(self, case, network, target, host, port):
         self.network = network
         self.target = target
-        self.host = network.host
+        self.host = host
         self.port = port
         self.connections = []
         self.start()
@@ -205,7 +217,19 @@ class Proxy:
     def serve(self, connection, address):
         # If the node is down or the client has left, the connection closes without a response.
         with connection, suppress(OSError, http.client.HTTPException):
-            Handler(connection, address, self)
+            if tls := self.network.tls:
+                # The original stays usable for `disconnect`.
+                with tls.wrap_socket(connection.dup(), server_side=True) as secured:
+                    Handler(secured, address, self)
+            else:
+                Handler(connection, address, self)
+
+    def own_page(self, route: str) -> Page | None:
+        """Returns the response to a request that the proxy does not forward."""
+        return NOT_FOUND if self.network.leases_only and route != "leases" else None
+
+    def next_target(self) -> str:
+        return self.target
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -236,6 +260,11 @@ class Handler(BaseHTTPRequestHandler):
                 network.hedged[self.headers["Highwater-Hedged"]] += 1
                 if self.headers["Highwater-Hedged"] == "false":
                     network.lone.append(Arrival(proxy.port, time.monotonic()))
+        if page := proxy.own_page(route):
+            self.respond(page.status, [("Content-Type", page.content_type)], page.body)
+            return
+        if network.old_nodes:
+            del self.headers["Highwater-Cluster"]
         network.hang_if_first_node(proxy, route)
         race, is_first = network.join_race(route)
         if race and not is_first and race.kind == "only_first_replies":
@@ -244,16 +273,13 @@ class Handler(BaseHTTPRequestHandler):
             raise ConnectionAbortedError
         if fault := network.fire(REQUEST_FAULTS, proxy, route):
             if fault.kind == "proxy_error":
-                self.send_response_only(fault.status)
-                self.send_header("Retry-After", fault.retry_after)
-                self.send_header("Content-Length", 0)
-                self.end_headers()
+                self.respond(fault.status, [("Retry-After", str(fault.retry_after))], b"")
                 return
             if fault.kind == "hang":
                 network.record_hang(self.connection, self.path)
                 fault.healed.wait()
             raise ConnectionAbortedError
-        with closing(http.client.HTTPConnection(proxy.target)) as node:
+        with closing(http.client.HTTPConnection(proxy.next_target())) as node:
             node.request(self.command, self.path.removeprefix(PREFIX), request or None, dict(self.headers))
             response = node.getresponse()
             body = response.read()
@@ -267,14 +293,17 @@ class Handler(BaseHTTPRequestHandler):
         if is_first:
             race.first_may_reply.wait()
         network.record(route, response, body, self.number, "Highwater-Optional" in self.headers)
-        self.send_response_only(response.status)
-        for name, value in response.getheaders():
+        self.respond(response.status, response.getheaders(), body)
+        if race:
+            race.first_may_reply.set()
+
+    def respond(self, status: int, headers: list[tuple[str, str]], body: bytes) -> None:
+        self.send_response_only(status)
+        for name, value in headers:
             if name.lower() not in ("content-length", "transfer-encoding"):
                 self.send_header(name, value)
         self.send_header("Content-Length", len(body))
         self.end_headers()
         self.wfile.write(body)
-        if race:
-            race.first_may_reply.set()
 
     do_GET = do_POST = do_PUT = do_DELETE = forward

@@ -27,6 +27,7 @@ from cluster import Cluster  # noqa: E402
 from disks import Disks  # noqa: E402
 from nodes import PATIENCE, cli  # noqa: E402
 from steps import Run  # noqa: E402
+from variants import expand  # noqa: E402
 
 
 @dataclass
@@ -47,16 +48,22 @@ class Scenario:
     dns: str | None = None
     dead_address: bool = False
     discovery: bool = False
+    tls: bool = False
+    old_nodes: bool = False
+    leases_only: bool = False
     only: str | None = None
     long: bool = False
     workers: list = field(default_factory=list)
+    variant: str = ""
+    variant_number: int = 0
 
     def __post_init__(self):
         assert set(self.needs) <= CAPABILITIES, f"{self.name} needs an unknown capability"
         assert self.only in (None, *CLIENTS), f"{self.name} names an unknown client"
+        assert self.dns or not (self.tls or self.discovery), f"{self.name} needs host names"
 
     def __str__(self):
-        return f"{self.file}.{self.name}"
+        return f"{self.file}.{self.name}{self.variant}"
 
 
 @dataclass
@@ -105,7 +112,9 @@ def load_scenarios(capabilities):
     for file in sorted(HERE.glob("scenarios/*.toml")):
         for name, fields in tomllib.loads(file.read_text()).items():
             workers = load_workers(file.stem, name, fields.pop("workers", {}), capabilities)
-            yield Scenario(file.stem, name, workers=list(workers), **fields)
+            fields["workers"] = list(workers)
+            for variant in expand(fields):
+                yield Scenario(file.stem, name, **variant)
 
 
 def passes(scenario, cluster, command, outage_words):

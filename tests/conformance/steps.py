@@ -12,8 +12,10 @@ from functools import cached_property, partial
 
 import demand
 import order
+from addresses import Addresses
 from clients import Driver, DriverExited
 from cluster import Member
+from cluster_steps import ClusterSteps
 from dns_steps import ALIVE, DnsSteps
 from ledger import Ledger
 from names import Names
@@ -51,7 +53,7 @@ class Run:
         self.scenario = scenario
         self.command = command
         self.outage_words = outage_words
-        self.name = (owner or scenario).name
+        self.name = owner.name if owner else f"{scenario.name}{scenario.variant_number or ''}"
         self.directory = case.directory()
         self.cluster = cluster
         self.restored = None
@@ -67,6 +69,8 @@ class Run:
         addresses = [member.api for member in cluster.members]
         host = ALIVE if scenario.dns else "127.0.0.1"
         self.network = Network(case, addresses, lambda: cluster.leader().kill(), host)
+        self.addresses = Addresses(case, self.network, scenario)
+        self.cluster_steps = ClusterSteps(self)
         self.dns = DnsSteps(self, DEADLINES_MS[scenario.deadline]) if scenario.dns else None
         self.ledger = Ledger(self.network.delivered)
         self.calls = []
@@ -103,7 +107,7 @@ class Run:
         if scenario.reserve_variable:
             command = ["env", f"HIGHWATER_RESERVE={scenario.reserve_variable}", *command]
         if self.dns:
-            command = [*self.dns.resolver.wrapper, *command]
+            command = [*self.dns.wrapper, *command]
             urls = self.dns.urls
         driver = Driver(self.case, command, self.log)
         settings = {"deadline_ms": DEADLINES_MS[scenario.deadline], "token_file": str(self.token_file)}
@@ -120,7 +124,8 @@ class Run:
 
     def step(self, do, **arguments):
         method = f"do_{do}"
-        getattr(self.dns if hasattr(self.dns, method) else self, method)(**arguments)
+        owner = next((steps for steps in (self.dns, self.cluster_steps) if hasattr(steps, method)), self)
+        getattr(owner, method)(**arguments)
 
     def finish(self):
         assert not self.network.fault, "the scenario must heal its fault, which checks that it fired"
@@ -414,16 +419,20 @@ class Run:
         self.do_route("restored")
 
     def start_restored_node(self, advance_by: int | None = None) -> Member:
-        node = Member(self.case, 1, self.directory)
+        node = Member(self.case, 1, self.case.directory())
         options = ["--data-dir", node.data, "--listen", node.api, "--peer-listen", node.peer]
-        advance = ["--advance-suggested"] if advance_by is None else ["--advance-by", advance_by]
+        advance = {None: ["--advance-suggested"], 0: ["--no-advance"]}.get(advance_by, ["--advance-by", advance_by])
         cli("restore", self.directory / "backup", *options, *advance, "--old-cluster-is-stopped")
         node.start(*options[2:], *self.cluster.arguments)
         node.wait_until_ready()
         return node
 
     def do_restore_on_one_host(self):
-        self.restored = node = Member(self.case, 1, self.directory)
+        self.restored = self.start_waiting_node()
+        self.network.proxies[0].target = self.restored.api
+
+    def start_waiting_node(self) -> Member:
+        node = Member(self.case, 1, self.case.directory())
         options = ["--data-dir", node.data, "--listen", node.api, "--peer-listen", node.peer]
         cli("restore", self.directory / "backup", *options, "--advance-by", 1000, "--old-cluster-is-stopped")
         hosts = [node.url, *self.cluster.urls[1:]]
@@ -436,7 +445,7 @@ class Run:
                 return "restore_wait" in json.load(connection.getresponse())
 
         wait_until(is_waiting)
-        self.network.proxies[0].target = node.api
+        return node
 
     def do_replace(self):
         self.restored = node = Member(self.case, 1, self.directory)
