@@ -3,7 +3,6 @@ package highwater
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -63,6 +62,8 @@ type failure struct {
 	problem    *problem
 	retryAfter time.Duration
 	cause      error
+	// isFenced marks a rejection that ends the call with ErrFenced.
+	isFenced bool
 }
 
 func (f *failure) code() string {
@@ -72,7 +73,15 @@ func (f *failure) code() string {
 	return f.problem.Code
 }
 
+// isOutage reports whether the attempt failed because of the network, DNS or a wrong address.
+func (f *failure) isOutage() bool {
+	return f.kind != rejected && (f.status == 0 || f.hint == lookupHint)
+}
+
 func (f *failure) toError(kind error) *Error {
+	if f.isFenced {
+		kind = ErrFenced
+	}
 	return &Error{Code: f.code(), kind: kind, message: f.message + "; " + f.hint, problem: f.problem, cause: f.cause}
 }
 
@@ -108,9 +117,11 @@ type sender struct {
 	hedgeDelayMax, rejectionGrace time.Duration
 
 	transport transport
+	resolver  *resolver
+	nodes     *nodeList
 	token     *reloadable[string]
 	fence     *fence
-	// outage is the network failure of the latest attempt, or nil if that attempt got a response.
+	// outage is the failure of the latest attempt if that is an outage, and otherwise nil.
 	outage *atomic.Pointer[failure]
 }
 
@@ -123,32 +134,72 @@ func (s sender) timedOut(ctx context.Context, awaited string) *Error {
 		err := newError(ErrUnavailable, "timed out waiting for %s: %s; %s", awaited, failed.message, failed.hint)
 		return err.causedBy(failed.cause).expired(ctx)
 	}
-	if host, ok := s.transport.pendingLookup(); ok {
+	if host, ok := s.resolver.pendingLookup(); ok {
 		const format = "timed out waiting for %s: the DNS lookup for %s timed out; %s"
 		return newError(ErrUnavailable, format, awaited, host, lookupHint).expired(ctx)
 	}
 	return timedOut(ctx, awaited)
 }
 
-// attempt requires a context with a deadline.
-func (s sender) attempt(ctx context.Context, node string, r request) (response, *failure) {
-	secret := s.token.current()
+// attempt requires a context with a deadline. failedNodes has the nodes at which an attempt of the
+// same call has failed.
+func (s sender) attempt(ctx context.Context, node string, r request, failedNodes []string) (received response, failed *failure) {
 	r.cluster = s.fence.cluster()
-	received, failed := s.transport.send(ctx, node, r, secret)
-	if ctx.Err() != context.Canceled {
-		s.outage.Store(failed)
+	if r.isUnnamed {
+		received, failed = s.sendCheck(ctx, node, r)
+	} else {
+		received, failed = s.sendNamed(ctx, node, r, failedNodes)
 	}
-	if failed == nil {
-		failed = classify(node, received)
+	if ctx.Err() == context.Canceled {
+		return received, failed
+	}
+	if failed != nil && failed.isOutage() {
+		s.outage.Store(failed)
+	} else {
+		s.outage.Store(nil)
+	}
+	return received, failed
+}
+
+// send sends one request, and classifies the response.
+func (s sender) send(ctx context.Context, node string, r request) (response, *failure) {
+	secret := s.token.current()
+	received, failed := s.transport.send(ctx, node, r, secret)
+	if failed != nil {
+		return received, failed
+	}
+	received.cluster, failed = classify(node, received)
+	if received.isFromLastAddress() && !isFromNode(r, received, failed) {
+		s.transport.leave(node, received.address)
+		return received, otherServerFailure(node, received, failed)
 	}
 	if failed != nil && failed.code() == "unauthenticated" {
 		s.renewToken(ctx, secret, failed)
 	}
-	// The call retries after a failed probe anyway, so it need not wait for the file.
-	if failed != nil && errors.Is(failed.cause, errTokenRejected) {
-		s.token.startRead()
-	}
 	return received, failed
+}
+
+// isFromNode reports whether a node may have sent the response, and not another kind of server.
+func isFromNode(r request, received response, failed *failure) bool {
+	if failed != nil {
+		return failed.problem != nil
+	}
+	return !r.isLease() || isGrant(received.body)
+}
+
+// otherServerFailure describes a response from a last address that no node sent. classified is the
+// result of classify.
+func otherServerFailure(node string, received response, classified *failure) *failure {
+	failed := failure{kind: notApplied, status: received.status}
+	// A proxy that reports an error may have forwarded the request.
+	if received.status/100 != 2 {
+		failed = *classified
+	}
+	const format = "the last known address of %s returned HTTP %d without a Highwater response body, and the DNS lookup did not succeed: %v"
+	failed.message = fmt.Sprintf(format, node, received.status, received.lookupErr)
+	failed.hint = lookupHint
+	failed.cause = received.lookupErr
+	return &failed
 }
 
 // renewToken rereads the token file after a node has rejected the secret. If the file has a new
@@ -166,13 +217,21 @@ func (s sender) renewToken(ctx context.Context, secret string, failed *failure) 
 	}
 }
 
-// classify returns nil if the response is a success.
-func classify(node string, received response) *failure {
-	var fields map[string]json.RawMessage
-	status := received.status
-	if status/100 == 2 && json.Unmarshal(received.body, &fields) == nil && fields != nil {
-		return nil
+// classify returns no failure if the response is a success, and then the cluster that it names, if any.
+func classify(node string, received response) (string, *failure) {
+	var object *struct {
+		Cluster any `json:"cluster"`
 	}
+	if received.status/100 == 2 && json.Unmarshal(received.body, &object) == nil && object != nil {
+		cluster, _ := object.Cluster.(string)
+		return cluster, nil
+	}
+	return "", responseFailure(node, received)
+}
+
+// responseFailure describes a response that is not a success.
+func responseFailure(node string, received response) *failure {
+	status := received.status
 	failed := &failure{kind: maybeApplied, status: status}
 	if seconds, err := strconv.ParseUint(received.header.Get("Retry-After"), 10, 32); err == nil {
 		failed.retryAfter = lesser(time.Duration(seconds)*time.Second, retryAfterMax)

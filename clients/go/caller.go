@@ -43,10 +43,19 @@ func (c *caller) call(ctx context.Context, call call) (response, *Error) {
 
 	loop := retryLoop{caller: c, call: call, releaseSlot: releaseSlot}
 	loop.attempts = c.sender.newAttempts(ctx, call.request, timeout)
-	for _, node := range c.topology.nodes.usable() {
+	for _, node := range c.nodesInOrder() {
 		loop.candidates = append(loop.candidates, &candidate{node: node})
 	}
 	return loop.run(ctx)
+}
+
+// nodesInOrder returns the nodes in the order in which a new call tries them.
+func (c *caller) nodesInOrder() []string {
+	nodes := c.topology.nodes.usable()
+	if first := c.sender.resolver.firstNode(nodes, c.topology.nodes.configured); first != nodes[0] {
+		return union([]string{first}, nodes)
+	}
+	return nodes
 }
 
 // reserveRetry reserves a retry that starts from earliest on, and returns its start. It fails unless

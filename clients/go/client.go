@@ -47,7 +47,7 @@ func New(config Config) (*Client, error) {
 	return client, public(err)
 }
 
-func newClient(config Config, newTransport func(context.Context, Config) (transport, *Error)) (*Client, *Error) {
+func newClient(config Config, newTransport func(*resolver, Config) (transport, *Error)) (*Client, *Error) {
 	config, err := config.checked()
 	if err != nil {
 		return nil, err
@@ -62,12 +62,13 @@ func newClient(config Config, newTransport func(context.Context, Config) (transp
 	if c.bounds, err = defaultBounds.with(defaults); err != nil {
 		return nil, err
 	}
-	s := sender{hedgeDelayMax: hedgeDelayMax, rejectionGrace: rejectionGrace, outage: new(atomic.Pointer[failure])}
+	s := sender{hedgeDelayMax: hedgeDelayMax, rejectionGrace: rejectionGrace, nodes: nodes, outage: new(atomic.Pointer[failure])}
 	if s.token, err = load(func() (string, *Error) { return readToken(config.Token, config.TokenFile) }); err != nil {
 		return nil, err
 	}
 	s.lifetime, c.stop = context.WithCancel(context.Background())
-	if s.transport, err = newTransport(s.lifetime, config); err != nil {
+	s.resolver = newResolver(s.lifetime)
+	if s.transport, err = newTransport(s.resolver, config); err != nil {
 		c.stop()
 		return nil, err
 	}

@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"math"
 	"net"
 	"sync/atomic"
 	"time"
@@ -14,10 +13,11 @@ import (
 // dialTarget describes the attempt that needs a connection.
 type dialTarget struct {
 	// ctx is the attempt's context. From Go 1.23 on, the context of a dial has only its values.
-	ctx          context.Context
-	node, secret string
-	// cluster is the cluster that a last address must report, or "" if the client knows none.
-	cluster string
+	ctx context.Context
+	// address is the only address to connect to, or nil.
+	address *net.IPAddr
+	// ageMax is the age up to which the attempt may use last addresses.
+	ageMax time.Duration
 	// refreshWait limits the wait for a lookup or a file if the client has an earlier result.
 	refreshWait time.Duration
 
@@ -43,7 +43,7 @@ func (e lastAddressError) Is(target error) bool { return errors.Is(e.connect, ta
 func (e lastAddressError) As(target any) bool   { return errors.As(e.connect, target) }
 
 // connector connects to one of a node's addresses.
-type connector func(ctx context.Context, addresses []net.IPAddr) (net.Conn, error)
+type connector func(ctx context.Context, found resolution) (net.Conn, error)
 
 // dialer opens connections. A net.Dialer alone would depend on a lookup for each of them, and would
 // spend at least 2 s on an address that drops packets.
@@ -51,43 +51,48 @@ type dialer struct {
 	// timeout limits connecting and the TLS handshake, but not the lookup.
 	timeout  time.Duration
 	resolver *resolver
-	prober   *prober
+	// avoided is an address to try last, or the zero value.
+	avoided net.IPAddr
 }
 
 // dial connects to a host and port, with TLS unless config is nil. It may modify config.
 func (d dialer) dial(ctx context.Context, address string, config *tls.Config) (net.Conn, error) {
 	host, port, _ := net.SplitHostPort(address) // net/http always passes both.
 	connect := d.connector(host, port, config)
-	if ip := net.ParseIP(host); ip != nil {
-		return connect(ctx, []net.IPAddr{{IP: ip}})
-	}
-	addresses, err := d.addressesOf(host, dialTargetOf(ctx), connect)
-	if err != nil {
-		return nil, err
-	}
-	return connect(ctx, addresses)
-}
-
-// addressesOf returns the addresses of a host name that the target may use.
-func (d dialer) addressesOf(host string, target *dialTarget, connect connector) ([]net.IPAddr, error) {
-	canProbe := target.cluster != ""
-	ageMax := unprobedAgeMax
-	if canProbe {
-		ageMax = math.MaxInt64
+	target := dialTargetOf(ctx)
+	if target.address != nil {
+		return connect(ctx, resolution{addresses: []net.IPAddr{*target.address}})
 	}
 	target.isResolving.Store(true)
-	found, err := d.resolver.resolve(target.ctx, host, target.refreshWait, ageMax)
+	found, err := d.resolver.resolve(target.ctx, host, target.refreshWait, target.ageMax)
 	if err != nil {
 		return nil, err
 	}
 	target.resolved.Store(&found)
-	if found.lookupErr == nil || !canProbe {
-		return found.addresses, nil
+	if found.lookupErr == nil {
+		return connect(ctx, found)
 	}
-	started := time.Now()
-	passed, err := d.prober.choose(target, found.addresses, connect)
-	d.resolver.noteProbe(host, started, err)
-	return []net.IPAddr{passed}, err
+	return connectToLastAddresses(ctx, target, found, connect)
+}
+
+// connectToLastAddresses switches to the addresses of an answer that arrives meanwhile, because the
+// last addresses may drop packets.
+func connectToLastAddresses(ctx context.Context, target *dialTarget, last resolution, connect connector) (net.Conn, error) {
+	lastCtx, cancel := context.WithCancel(ctx)
+	answers := make(chan *lookup, 1)
+	go func() {
+		answers <- last.awaitOtherAddresses(lastCtx)
+		cancel()
+	}()
+	conn, err := connect(lastCtx, last)
+	cancel()
+	answer := <-answers
+	if err == nil || answer == nil {
+		return conn, err
+	}
+	fresh := resolution{addresses: answer.addresses}
+	target.resolved.Store(&fresh)
+	return connect(ctx, fresh)
 }
 
 // connector returns a function that checks the certificate against the host, whatever the address.
@@ -99,13 +104,27 @@ func (d dialer) connector(host, port string, config *tls.Config) connector {
 		}
 		dial = (&tls.Dialer{Config: config}).DialContext
 	}
-	return func(ctx context.Context, addresses []net.IPAddr) (net.Conn, error) {
+	return func(ctx context.Context, found resolution) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, d.timeout)
 		defer cancel()
-		return race(ctx, addresses, func(ip net.IPAddr) (net.Conn, error) {
-			return dial(ctx, "tcp", net.JoinHostPort(ip.String(), port))
+		return race(ctx, startAfter(found.addresses, d.avoided), func(ip net.IPAddr) (net.Conn, error) {
+			conn, err := dial(ctx, "tcp", net.JoinHostPort(ip.String(), port))
+			if err != nil {
+				return nil, err
+			}
+			return &connection{Conn: conn, address: ip, source: found}, nil
 		})
 	}
+}
+
+// startAfter rotates the addresses so that the avoided one comes last, if it is among them.
+func startAfter(addresses []net.IPAddr, avoided net.IPAddr) []net.IPAddr {
+	for index, address := range addresses {
+		if isSameAddress(address, avoided) {
+			return append(append([]net.IPAddr(nil), addresses[index+1:]...), addresses[:index+1]...)
+		}
+	}
+	return addresses
 }
 
 // race returns the first connection that succeeds, or else the first error. It tries the next

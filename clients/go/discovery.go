@@ -5,12 +5,11 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"net/url"
 	"strings"
 	"time"
 )
 
-// The probe runs in the background, so it may take longer than a short timeout.
+// The test of an advertised address runs in the background, so it may take longer than a short timeout.
 const livenessTimeoutMin = 2 * time.Second
 
 // learnMembers adds the members' advertised addresses to the node list, unless the client is
@@ -41,7 +40,7 @@ func (t *topology) learnMembers(view clusterView) {
 func (t *topology) isNodeAt(node string, id number) bool {
 	ctx, cancel := context.WithTimeout(t.sender.lifetime, greater(t.timeout, livenessTimeoutMin))
 	defer cancel()
-	liveness := request{method: http.MethodGet, path: "/livez", cluster: t.fence.cluster()}
+	liveness := request{method: http.MethodGet, path: "/livez", cluster: t.fence.cluster(), isUnnamed: true}
 	received, failed := t.sender.transport.send(ctx, node, liveness, "")
 	return failed == nil && received.header.Get("Highwater-Node") == fmt.Sprint(id)
 }
@@ -64,11 +63,15 @@ func hostIP(node string) net.IP {
 	return net.ParseIP(host)
 }
 
-// hostOf returns the host name or the IP address in a node's URL, or "" if the URL is invalid.
+// hostOf returns the host name or the IP address in a URL that parseNodeURL has normalized. It does
+// not allocate, because every call uses it.
 func hostOf(node string) string {
-	parsed, err := url.Parse(node)
-	if err != nil {
-		return ""
+	_, rest, _ := strings.Cut(node, "://")
+	if strings.HasPrefix(rest, "[") {
+		address, _, _ := strings.Cut(rest[1:], "]")
+		return address
 	}
-	return parsed.Hostname()
+	authority, _, _ := strings.Cut(rest, "/")
+	host, _, _ := strings.Cut(authority, ":")
+	return host
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
+	"net"
 	"net/http"
 	"strings"
 	"sync"
@@ -90,7 +91,7 @@ type fakeReplay struct {
 // NewClient returns a client of this cluster. It ignores [Config.URLs] and the environment.
 func (f *FakeCluster) NewClient(config Config) (*Client, error) {
 	config.URLs = []string{"http://fake-cluster.invalid"}
-	client, err := newClient(config, func(context.Context, Config) (transport, *Error) { return f, nil })
+	client, err := newClient(config, func(*resolver, Config) (transport, *Error) { return f, nil })
 	return client, public(err)
 }
 
@@ -112,7 +113,7 @@ func (f *FakeCluster) disconnect() {}
 
 func (f *FakeCluster) track([]string) {}
 
-func (f *FakeCluster) pendingLookup() (string, bool) { return "", false }
+func (f *FakeCluster) leave(string, net.IPAddr) {}
 
 func (f *FakeCluster) send(ctx context.Context, _ string, r request, _ string) (response, *failure) {
 	// The check of the nodes is exempt, so that a fault affects a client's first call like any other.

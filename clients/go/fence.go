@@ -13,6 +13,9 @@ const fencedSequencesMax = 100_000
 // the cluster.
 const fencedHint = "stop taking ids, and follow docs/guide/clients.md#fenced-refills"
 
+// pinSettings names the settings that pin a cluster.
+const pinSettings = "ClusterID or HIGHWATER_CLUSTER_ID"
+
 type identity struct {
 	Cluster string `json:"cluster"`
 	Epoch   number `json:"epoch"`
@@ -96,8 +99,7 @@ func (f *fence) allows(other identity) bool {
 func (f *fence) conflict(other identity) string {
 	switch {
 	case f.pinned != "" && other.Cluster != f.pinned:
-		const settings = "ClusterID or HIGHWATER_CLUSTER_ID"
-		return fmt.Sprintf("this client is pinned to cluster %s by %s, not to %s", f.pinned, settings, other.Cluster)
+		return fmt.Sprintf("this client is pinned to cluster %s by %s, not to %s", f.pinned, pinSettings, other.Cluster)
 	case other.Epoch < f.current.Epoch:
 		return fmt.Sprintf("this client has seen epoch %d, and the node has epoch %d", f.current.Epoch, other.Epoch)
 	case other.Epoch == f.current.Epoch && other.Cluster != f.current.Cluster:

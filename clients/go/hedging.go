@@ -91,13 +91,14 @@ func (a *attempts) mayStartAt(start time.Time) bool {
 	return a.isLive() && later(start, time.Now()).Before(a.lastStart)
 }
 
-func (a *attempts) start(node string) {
+// start starts an attempt. failedNodes has the nodes at which an earlier one has failed.
+func (a *attempts) start(node string, failedNodes []string) {
 	r := a.request
 	r.isHedged = !a.isIdle()
 	current := &attempt{node: node, started: time.Now()}
 	a.inFlight = append(a.inFlight, current)
 	go func() {
-		current.received, current.failed = a.sender.attempt(a.ctx, node, r)
+		current.received, current.failed = a.sender.attempt(a.ctx, node, r, failedNodes)
 		current.finished = time.Now()
 		a.ended <- current
 	}()

@@ -64,6 +64,7 @@ func (c *Client) lease(ctx context.Context, name string, count uint64, rules cal
 	}
 	rules.method = http.MethodPost
 	rules.path = sequencePath(name) + "/leases"
+	rules.sequence = name
 	rules.body = fmt.Appendf(nil, `{"count":%d}`, count)
 	received, err := c.caller.call(ctx, rules)
 	if err != nil {
@@ -90,6 +91,11 @@ func (c *Client) lease(ctx context.Context, name string, count uint64, rules cal
 		return Grant{}, err
 	}
 	return grant, nil
+}
+
+func isGrant(text []byte) bool {
+	_, ok := parseGrant(text)
+	return ok
 }
 
 func parseGrant(text []byte) (Grant, bool) {
@@ -191,7 +197,7 @@ func below(count, reported uint64) uint64 {
 
 // headroom returns a sequence's max_lease and its remaining ids, after it rejected count ids.
 func (c *Client) headroom(ctx context.Context, name string, count uint64, lease call) (uint64, uint64, *Error) {
-	show := request{method: http.MethodGet, path: sequencePath(name), isOptional: lease.isOptional}
+	show := request{method: http.MethodGet, path: sequencePath(name), sequence: name, isOptional: lease.isOptional}
 	state, err := c.read(ctx, call{request: show, onProblem: lease.onProblem})
 	// The last ids of a cached sequence are reserved, and do not count as remaining.
 	if state.remaining == 0 && state.isCached {
@@ -208,7 +214,7 @@ type sequenceState struct {
 
 // readLocally reads a sequence for the reserve without a quorum, so the result may be stale.
 func (c *Client) readLocally(ctx context.Context, name string, isAbandoned func() bool) (sequenceState, *Error) {
-	show := request{method: http.MethodGet, path: sequencePath(name), isLocal: true, isOptional: true}
+	show := request{method: http.MethodGet, path: sequencePath(name), sequence: name, isLocal: true, isOptional: true}
 	return c.read(ctx, call{request: show, isAbandoned: isAbandoned})
 }
 

@@ -73,13 +73,13 @@ func newNodeList(urls []string) (*nodeList, *Error) {
 
 // union returns a new list with the nodes of both lists, in order and without duplicates.
 func union(first, second []string) []string {
-	all := append([]string(nil), first...)
+	both := append([]string(nil), first...)
 	for _, node := range second {
-		if !contains(all, node) {
-			all = append(all, node)
+		if !contains(both, node) {
+			both = append(both, node)
 		}
 	}
-	return all
+	return both
 }
 
 func (l *nodeList) known() []string {

@@ -5,6 +5,7 @@ package highwater
 
 import (
 	"context"
+	"math"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -15,19 +16,20 @@ const (
 	// lookupTimeout fails a lookup that hangs, so that a later attempt starts a new one.
 	// Not reached: the system's resolver gives up sooner with its usual settings.
 	lookupTimeout = 30 * time.Second
-	// unprobedAgeMax is the age up to which a client that knows no cluster uses last addresses. It
+	// clusterlessAgeMax is the age up to which a client that knows no cluster uses last addresses. It
 	// then waits for the lookup. Test: `TestClientWithoutAClusterUsesOnlyRecentAddresses`.
-	unprobedAgeMax = time.Minute
-	// lateAnswerAgeMax is how long an answer that came too late for one attempt is fresh for the next,
-	// and exceeds the longest backoff. Without it, slow name servers would never give a fresh answer,
-	// so the client could not follow a restore. An older answer needs a probe.
-	// Test: `TestLateAnswerIsFreshOnlyForTheNextAttempts`.
-	lateAnswerAgeMax = time.Second
-	// confirmedAgeMax is how long an answer that follows a dispute is fresh, so that a client that
-	// pauses between calls also follows a restore. An older answer needs a probe.
-	// Test: `TestAnswerThatFollowsADisputeIsFreshForAMinute`.
-	confirmedAgeMax = time.Minute
+	clusterlessAgeMax = time.Minute
+	// anyAge applies to a client that knows its cluster, whose last addresses never expire.
+	anyAge time.Duration = math.MaxInt64
 )
+
+// lastAddressAgeMax returns the age up to which a client of this cluster, which may be "", uses last addresses.
+func lastAddressAgeMax(cluster string) time.Duration {
+	if cluster == "" {
+		return clusterlessAgeMax
+	}
+	return anyAge
+}
 
 // lookup is a DNS lookup.
 type lookup struct {
@@ -37,31 +39,88 @@ type lookup struct {
 	ended     time.Time
 	// isNeeded is whether a connection has waited for the answer because it had no other addresses.
 	isNeeded atomic.Bool
-	// isLate is whether a connection has used the last addresses instead of waiting for the answer.
-	isLate atomic.Bool
+	// superseded is closed if this lookup has succeeded, and then a later one.
+	superseded chan struct{}
+}
+
+func (l *lookup) has(address net.IPAddr) bool {
+	for _, own := range l.addresses {
+		if isSameAddress(own, address) {
+			return true
+		}
+	}
+	return false
+}
+
+// hasSameAddresses ignores the order.
+func (l *lookup) hasSameAddresses(other *lookup) bool {
+	return all(l.addresses, other.has) && all(other.addresses, l.has)
+}
+
+func isSameAddress(one, other net.IPAddr) bool {
+	return one.IP.Equal(other.IP) && one.Zone == other.Zone
+}
+
+// failure explains why the lookup gave no answer in time.
+func (l *lookup) failure(host string) error {
+	if l.isDone() && l.err != nil {
+		return l.err
+	}
+	return &net.DNSError{Err: "no answer yet", Name: host, IsTimeout: true}
 }
 
 // hostRecord has the lookups of one name.
 type hostRecord struct {
-	// newest requires the resolver's lock.
-	newest *lookup
 	// succeeded is the latest successful lookup, or nil. It has the last addresses.
 	succeeded atomic.Pointer[lookup]
-	// disputedSince is the start of the first probe of the current dispute, or nil.
-	disputedSince atomic.Pointer[time.Time]
+	// hasFailed is whether the latest lookup that has ended was a failure.
+	hasFailed atomic.Bool
+
+	// newest and refusedSince require the resolver's lock.
+	newest *lookup
+	// refusedSince has the time of the first unconfirmed refusal, for each URL with this name.
+	refusedSince map[string]time.Time
 }
 
-// isConfirmed reports whether the answer followed a dispute, and is still fresh at that moment.
-func (h *hostRecord) isConfirmed(answer *lookup, moment time.Time) bool {
-	since := h.disputedSince.Load()
-	return since != nil && answer.ended.After(*since) && moment.Sub(answer.ended) <= confirmedAgeMax
+func (h *hostRecord) hasSucceededAfter(moment time.Time) bool {
+	answer := h.succeeded.Load()
+	return answer != nil && answer.ended.After(moment)
 }
 
-// resolution has the addresses for a new connection.
+// resolution has the addresses for a new connection. The other fields are nil for a fresh answer.
 type resolution struct {
 	addresses []net.IPAddr
-	// lookupErr is nil for a fresh answer. Otherwise it explains why these are the last addresses.
+	// lookupErr explains why these are the last addresses.
 	lookupErr error
+	// last is the lookup that returned the last addresses, and record belongs to its name.
+	last   *lookup
+	record *hostRecord
+}
+
+// laterAnswer returns the name's latest answer if these are last addresses that it has superseded.
+func (r resolution) laterAnswer() *lookup {
+	if r.last == nil {
+		return nil
+	}
+	if latest := r.record.succeeded.Load(); latest != r.last {
+		return latest
+	}
+	return nil
+}
+
+// awaitOtherAddresses returns the first answer that differs from these last addresses, or nil if the
+// context ends first.
+func (r resolution) awaitOtherAddresses(ctx context.Context) *lookup {
+	answer := r.last
+	for answer.hasSameAddresses(r.last) {
+		select {
+		case <-answer.superseded:
+			answer = r.record.succeeded.Load()
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	return answer
 }
 
 // resolver runs at most one lookup per name. A lookup outlives the attempt that started it.
@@ -81,6 +140,9 @@ func newResolver(lifetime context.Context) *resolver {
 // resolve returns a fresh answer if it arrives within the refresh wait, or else the last addresses.
 // If they are missing or older than ageMax, it waits for the lookup until the context ends.
 func (r *resolver) resolve(ctx context.Context, host string, refreshWait, ageMax time.Duration) (resolution, error) {
+	if ip := net.ParseIP(host); ip != nil {
+		return resolution{addresses: []net.IPAddr{{IP: ip}}}, nil
+	}
 	began := time.Now()
 	record, current := r.start(host)
 	last := record.succeeded.Load()
@@ -92,37 +154,10 @@ func (r *resolver) resolve(ctx context.Context, host string, refreshWait, ageMax
 		return resolution{addresses: current.addresses}, current.err
 	}
 
-	hasEnded := current.awaitAtMost(ctx, refreshWait)
-	if hasEnded && current.err == nil {
-		record.disputedSince.Store(nil)
+	if current.awaitAtMost(ctx, refreshWait) && current.err == nil {
 		return resolution{addresses: current.addresses}, nil
 	}
-	current.isLate.Store(true)
-	if last.isLate.Load() && began.Sub(last.ended) <= lateAnswerAgeMax {
-		return resolution{addresses: last.addresses}, nil
-	}
-	if record.isConfirmed(last, began) {
-		return resolution{addresses: last.addresses}, nil
-	}
-	if hasEnded {
-		return resolution{last.addresses, current.err}, nil
-	}
-	return resolution{last.addresses, &net.DNSError{Err: "no answer yet", Name: host, IsTimeout: true}}, nil
-}
-
-// noteProbe begins or ends a dispute, according to the result of a probe of the name's last addresses.
-func (r *resolver) noteProbe(host string, started time.Time, err error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	record := r.hosts[host]
-	if record == nil {
-		return
-	}
-	if err == nil {
-		record.disputedSince.Store(nil)
-	} else if isDispute(err) {
-		record.disputedSince.CompareAndSwap(nil, &started)
-	}
+	return resolution{addresses: last.addresses, lookupErr: current.failure(host), last: last, record: record}, nil
 }
 
 // start returns a name's lookup in flight, and starts one if necessary.
@@ -131,11 +166,11 @@ func (r *resolver) start(host string) (*hostRecord, *lookup) {
 	defer r.mu.Unlock()
 	record := r.hosts[host]
 	if record == nil {
-		record = new(hostRecord)
+		record = &hostRecord{refusedSince: map[string]time.Time{}}
 		r.hosts[host] = record
 	}
 	if record.newest == nil || record.newest.isDone() {
-		record.newest = &lookup{task: newTask()}
+		record.newest = &lookup{task: newTask(), superseded: make(chan struct{})}
 		go r.run(host, record, record.newest)
 	}
 	return record, record.newest
@@ -147,8 +182,12 @@ func (r *resolver) run(host string, record *hostRecord, l *lookup) {
 	defer cancel()
 	l.addresses, l.err = r.lookupHost(ctx, host)
 	l.ended = time.Now()
-	if l.err == nil {
-		record.succeeded.Store(l)
+	record.hasFailed.Store(l.err != nil)
+	if l.err != nil {
+		return
+	}
+	if previous := record.succeeded.Swap(l); previous != nil {
+		close(previous.superseded)
 	}
 }
 

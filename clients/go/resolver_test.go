@@ -72,7 +72,9 @@ func TestFreshAnswerReplacesTheLastAddressesAndAFailureKeepsThem(t *testing.T) {
 
 	resolved = startResolve(r, "ids.test", patience)
 	receive(t, lookups).answer <- nil
-	equal(t, must(resolved()), resolution{addressNamed("new"), errNoSuchHost})
+	found := must(resolved())
+	equal(t, found.addresses, addressNamed("new"))
+	equal[error](t, found.lookupErr, errNoSuchHost)
 }
 
 func TestHungLookupDelaysNeitherItsLastAddressesNorAnotherName(t *testing.T) {
@@ -95,29 +97,17 @@ func TestHungLookupDelaysNeitherItsLastAddressesNorAnotherName(t *testing.T) {
 	equal(t, must(resolved()).addresses, addressNamed("other"))
 }
 
-func TestLateAnswerIsFreshOnlyForTheNextAttempts(t *testing.T) {
-	r, lookups := heldResolver(t)
-	isFresh := func() bool { return must(startResolve(r, "ids.test", 0)()).lookupErr == nil }
-	// An end in the future keeps an answer recent on a busy machine.
-	answer(t, r, lookups, addressNamed("old")).ended = time.Now().Add(patience)
-	equal(t, isFresh(), false)
-
-	late := answer(t, r, lookups, addressNamed("new"))
-	late.ended = time.Now().Add(patience)
-	equal(t, isFresh(), true)
-	late.ended = time.Now().Add(-2 * time.Second)
-	equal(t, isFresh(), false)
-}
-
 func TestClientWithoutAClusterUsesOnlyRecentAddresses(t *testing.T) {
 	r, lookups := heldResolver(t)
 	last := answer(t, r, lookups, addressNamed("old"))
-	d := dialer{resolver: r}
-	addresses := func() ([]net.IPAddr, error) { return d.addressesOf("ids.test", &dialTarget{ctx: canceled()}, nil) }
+	resolve := func(cluster string) (resolution, error) {
+		return r.resolve(canceled(), "ids.test", 0, lastAddressAgeMax(cluster))
+	}
 
-	equal(t, must(addresses()), addressNamed("old"))
+	equal(t, must(resolve("")).addresses, addressNamed("old"))
 	last.ended = last.ended.Add(-61 * time.Second)
-	equal(t, errorOf(addresses()), context.Canceled)
+	equal(t, errorOf(resolve("")), context.Canceled)
+	equal(t, must(resolve("a")).addresses, addressNamed("old"))
 }
 
 func TestLearnedMembersAreLookedUpAndFormerOnesForgotten(t *testing.T) {

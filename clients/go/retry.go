@@ -143,7 +143,13 @@ func (l *retryLoop) reserveStart(next *candidate) (time.Time, bool) {
 
 func (l *retryLoop) start(next *candidate) {
 	next.notBefore = time.Now()
-	l.attempts.start(next.node)
+	var failedNodes []string
+	for _, other := range l.candidates {
+		if other.failures > 0 {
+			failedNodes = append(failedNodes, other.node)
+		}
+	}
+	l.attempts.start(next.node, failedNodes)
 }
 
 // avoid lets queued calls proceed, and directs them away from a node that failed or is silent.

@@ -73,7 +73,7 @@ func scripted(t *testing.T, config Config, serve func(exchange) (response, *fail
 	}
 	config.OnRefillError = func(string, error) {}
 	client := open(t, func(config Config) (*Client, error) {
-		client, err := newClient(config, func(context.Context, Config) (transport, *Error) { return network, nil })
+		client, err := newClient(config, func(*resolver, Config) (transport, *Error) { return network, nil })
 		return client, public(err)
 	}, config)
 	client.caller.sender.hedgeDelayMax = time.Millisecond

@@ -120,9 +120,7 @@ func writeGrant(w http.ResponseWriter, first, count int) {
 
 func grantOne(w http.ResponseWriter, _ *http.Request) { writeGrant(w, 1, 1) }
 
-func resolverOf(client *Client) *resolver {
-	return client.caller.sender.transport.(*httpTransport).resolver
-}
+func resolverOf(client *Client) *resolver { return client.caller.sender.resolver }
 
 func writeRejection(w http.ResponseWriter, code, detail string) {
 	w.WriteHeader(http.StatusConflict)

@@ -370,7 +370,7 @@ func TestOnlyAReadOrATopUpIsOptionalAlsoAfterTheTopUpShrinks(t *testing.T) {
 	echo := scriptedNode(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header()["Highwater-Optional"] = r.Header["Highwater-Optional"]
 	})
-	network, _ := newHTTPTransport(background, Config{Timeout: patience})
+	network, _ := newHTTPTransport(newResolver(background), Config{Timeout: patience})
 	t.Cleanup(network.disconnect)
 	w := newWorker(t, Config{Reserve: Outage(time.Hour)})
 	w.serveWith(func(e exchange) (response, *failure) {

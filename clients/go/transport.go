@@ -29,6 +29,8 @@ const (
 type request struct {
 	method string
 	path   string
+	// sequence is the sequence that the request leases from or reads, if any.
+	sequence string
 	// isLocal lets a node serve a read from its own state, without a quorum.
 	isLocal bool
 	body    []byte
@@ -41,13 +43,27 @@ type request struct {
 	isOptional bool
 	// cluster is the client's current or pinned cluster, or "" if it knows none.
 	cluster string
+	// isUnnamed omits the header that names the cluster, so that a node of any cluster serves the request.
+	isUnnamed bool
+	// address, unless it is nil, makes the request use a connection of its own to this address.
+	address *net.IPAddr
 }
+
+func (r request) isLease() bool { return r.method == http.MethodPost }
 
 type response struct {
 	status int
 	header http.Header
 	body   []byte
+	// cluster is the cluster that the body of a success names, if any. The sender sets it.
+	cluster string
+	// address is the address that responded.
+	address net.IPAddr
+	// lookupErr is nil unless that is a last address, and explains why the client used it.
+	lookupErr error
 }
+
+func (r response) isFromLastAddress() bool { return r.lookupErr != nil }
 
 // transport is the client's interface to the network, which the fake cluster replaces.
 type transport interface {
@@ -55,10 +71,10 @@ type transport interface {
 	send(ctx context.Context, node string, r request, secret string) (response, *failure)
 	// disconnect makes later requests use new connections.
 	disconnect()
+	// leave closes the connections to one node. The next one starts with an address other than this one.
+	leave(node string, address net.IPAddr)
 	// track looks up the host names of these nodes in the background, and forgets all other names.
 	track(nodes []string)
-	// pendingLookup returns a host whose DNS lookup holds up connections, if there is one.
-	pendingLookup() (string, bool)
 }
 
 // httpTransport speaks HTTP/1.1. It calls RoundTrip on its own http.Transport, so it follows no
@@ -68,16 +84,17 @@ type httpTransport struct {
 	resolver       *resolver
 	tls            *tls.Config
 	roots          *reloadable[*x509.CertPool]
-	pool           atomic.Pointer[http.Transport]
+	pools          pools
 }
 
-func newHTTPTransport(lifetime context.Context, config Config) (transport, *Error) {
+func newHTTPTransport(resolver *resolver, config Config) (transport, *Error) {
 	path := config.CAFile
 	if !some(config.URLs, usesTLS) {
 		path = ""
 	}
 	roots, err := load(func() (*x509.CertPool, *Error) { return readRoots(path) })
-	t := &httpTransport{resolver: newResolver(lifetime), tls: new(tls.Config), roots: roots}
+	t := &httpTransport{resolver: resolver, tls: new(tls.Config), roots: roots}
+	t.pools = pools{create: t.newPool, byNode: map[string]*http.Transport{}}
 	t.connectTimeout = lesser(connectTimeoutMax, config.Timeout/4)
 	if config.TLSConfig != nil {
 		t.tls = config.TLSConfig.Clone()
@@ -85,12 +102,11 @@ func newHTTPTransport(lifetime context.Context, config Config) (transport, *Erro
 	// A configuration that is shared with net/http may offer HTTP/2.
 	t.tls.NextProtos = nil
 	t.tls.MinVersion = greater(t.tls.MinVersion, tls.VersionTLS12)
-	t.pool.Store(t.newPool())
 	return t, err
 }
 
-func (t *httpTransport) newPool() *http.Transport {
-	d := dialer{timeout: t.connectTimeout, resolver: t.resolver, prober: newProber()}
+func (t *httpTransport) newPool(avoided net.IPAddr) *http.Transport {
+	d := dialer{timeout: t.connectTimeout, resolver: t.resolver, avoided: avoided}
 	return &http.Transport{
 		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
 			return d.dial(ctx, address, nil)
@@ -109,8 +125,19 @@ func (t *httpTransport) newPool() *http.Transport {
 	}
 }
 
-// disconnect replaces the pool, because a connection that is in use would return to the old one.
-func (t *httpTransport) disconnect() { t.pool.Swap(t.newPool()).CloseIdleConnections() }
+// poolFor returns the pool that has the connection for a request.
+func (t *httpTransport) poolFor(node string, r request) *http.Transport {
+	if r.address != nil {
+		single := t.newPool(net.IPAddr{})
+		single.DisableKeepAlives = true
+		return single
+	}
+	return t.pools.get(node)
+}
+
+func (t *httpTransport) disconnect() { t.pools.keepOnly(nil) }
+
+func (t *httpTransport) leave(node string, address net.IPAddr) { t.pools.replace(node, address) }
 
 func (t *httpTransport) track(nodes []string) {
 	var hosts []string
@@ -120,30 +147,54 @@ func (t *httpTransport) track(nodes []string) {
 		}
 	}
 	t.resolver.track(hosts)
+	t.pools.keepOnly(nodes)
 }
 
-func (t *httpTransport) pendingLookup() (string, bool) { return t.resolver.pendingLookup() }
-
 func (t *httpTransport) send(ctx context.Context, node string, r request, secret string) (response, *failure) {
-	target := &dialTarget{ctx: ctx, node: node, secret: secret, cluster: r.cluster, refreshWait: refreshWait(timeLeft(ctx))}
-	var connected atomic.Bool
-	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
-	traced := httptrace.WithClientTrace(context.WithValue(ctx, dialTargetKey{}, target), trace)
-	received, err := roundTrip(traced, t.pool.Load(), node, r, secret)
-	if err == nil {
-		return received, nil
+	target := &dialTarget{ctx: ctx, address: r.address, ageMax: lastAddressAgeMax(r.cluster), refreshWait: refreshWait(timeLeft(ctx))}
+	ctx = context.WithValue(ctx, dialTargetKey{}, target)
+	received, used, err := deliverRequest(ctx, t.poolFor(node, r), node, r, secret)
+	if used == nil {
+		return response{}, dialFailure(node, target, err)
 	}
-	if connected.Load() {
+	if err != nil {
 		return response{}, networkFailure(maybeApplied, "%s sent no complete response (%v)", node, err, hintFor(err))
 	}
-	return response{}, dialFailure(target, err)
+	received.address = used.address
+	received.lookupErr = used.lookupErr()
+	return received, nil
+}
+
+// deliverRequest is roundTrip, but skips outdated connections. It returns the connection that may have
+// carried the request, or nil if the request was not sent.
+func deliverRequest(ctx context.Context, pool *http.Transport, node string, r request, secret string) (response, *connection, error) {
+	var state struct {
+		used       atomic.Pointer[connection]
+		hasSkipped atomic.Bool
+	}
+	// net/http cannot close a single idle connection, but calls this hook before it writes.
+	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+		if conn := info.Conn.(*connection); conn.isOutdated() {
+			conn.Close()
+			state.hasSkipped.Store(true)
+		} else {
+			state.used.Store(conn)
+		}
+	}}
+	ctx = httptrace.WithClientTrace(ctx, trace)
+	for {
+		received, err := roundTrip(ctx, pool, node, r, secret)
+		if used := state.used.Load(); used != nil || !state.hasSkipped.Swap(false) {
+			return received, used, err
+		}
+	}
 }
 
 // refreshWait returns a quarter of the hedge delay of a call that has this much time.
 func refreshWait(left time.Duration) time.Duration { return lesser(hedgeDelayMax, left/3) / 4 }
 
 // dialFailure describes an attempt that got no connection.
-func dialFailure(target *dialTarget, err error) *failure {
+func dialFailure(node string, target *dialTarget, err error) *failure {
 	format := "cannot connect to %s (%v)"
 	hint := hintFor(err)
 	found := target.resolved.Load()
@@ -156,7 +207,7 @@ func dialFailure(target *dialTarget, err error) *failure {
 		format = "the DNS lookup for %s timed out (%v)"
 		hint = lookupHint
 	}
-	return networkFailure(notApplied, format, target.node, err, hint)
+	return networkFailure(notApplied, format, node, err, hint)
 }
 
 func networkFailure(kind failureKind, format, node string, err error, hint string) *failure {
@@ -181,6 +232,9 @@ func roundTrip(ctx context.Context, pool *http.Transport, node string, r request
 	}
 	if r.key != "" {
 		outgoing.Header.Set("Idempotency-Key", r.key)
+	}
+	if r.cluster != "" && !r.isUnnamed {
+		outgoing.Header.Set("Highwater-Cluster", r.cluster)
 	}
 	if r.isOptional {
 		outgoing.Header.Set("Highwater-Optional", "true")

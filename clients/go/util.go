@@ -40,6 +40,8 @@ func filter[T any](list []T, keep func(T) bool) []T {
 
 func some[T any](list []T, matches func(T) bool) bool { return len(filter(list, matches)) > 0 }
 
+func all[T any](list []T, matches func(T) bool) bool { return len(filter(list, matches)) == len(list) }
+
 func contains(list []string, wanted string) bool {
 	return some(list, func(item string) bool { return item == wanted })
 }

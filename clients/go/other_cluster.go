@@ -1,0 +1,206 @@
+package highwater
+
+// This file decides what an attempt does if its address leads to another cluster. That may be a
+// restored cluster, which the client must follow, or a staging clone, which repeats production's ids.
+// A refusal reaches neither the fence nor the cluster check while the client's own cluster runs.
+// "Other clusters" in docs/internals/clients.md explains the steps.
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"sync"
+)
+
+const otherClusterHint = "check that this URL and its DNS records lead only to this client's cluster"
+
+// sendNamed sends an attempt that names the client's cluster, if the client knows one. failedNodes
+// has the nodes at which an attempt of the same call has failed.
+func (s sender) sendNamed(ctx context.Context, node string, r request, failedNodes []string) (response, *failure) {
+	refusedSince := s.resolver.takeRefusal(node)
+	received, failed := s.send(ctx, node, r)
+	if !s.isRefusal(r, received, failed) {
+		return received, failed
+	}
+	s.transport.leave(node, received.address)
+	if err := s.resolver.confirm(ctx, node, refusedSince); err != nil {
+		return response{}, unconfirmedRefusal(node, r.cluster, err)
+	}
+	address, mayLeave := s.searchOwnCluster(ctx, node, received.address, r.cluster, failedNodes)
+	if !mayLeave {
+		message := fmt.Sprintf("%s belongs to another cluster, not to %s", node, r.cluster)
+		return response{}, &failure{kind: notApplied, message: message, hint: otherClusterHint}
+	}
+	if s.fence.pinned == "" {
+		r.isUnnamed = true
+		r.address = &address
+		return s.send(ctx, node, r)
+	}
+	if failed != nil && failed.code() == "other_cluster" {
+		return response{}, pinnedRefusal(node, r.cluster)
+	}
+	// The fence rejects an older node's grant, and its rejection ends the call.
+	return received, failed
+}
+
+// isRefusal reports whether a response shows that the node is not in the cluster that the request named.
+func (s sender) isRefusal(r request, received response, failed *failure) bool {
+	if r.cluster == "" {
+		return false
+	}
+	if failed == nil {
+		return isFromOtherCluster(r, received)
+	}
+	if failed.code() == "other_cluster" {
+		return true
+	}
+	// A node before 0.10.0 ignores the name. A new token has made its rejection retryable.
+	if !received.isFromLastAddress() || failed.kind != rejected {
+		return false
+	}
+	if failed.code() == "unknown_sequence" {
+		_, past := s.fence.snapshot(r.sequence)
+		return past.highest.isSet
+	}
+	return failed.code() == "unauthenticated"
+}
+
+// isFromOtherCluster reports whether a success is a grant or a status of a cluster other than the client's.
+func isFromOtherCluster(r request, received response) bool {
+	if received.cluster == "" || received.cluster == r.cluster {
+		return false
+	}
+	if r.isLease() {
+		return isGrant(received.body)
+	}
+	var reported identity
+	return r.path == clusterRequest.path && json.Unmarshal(received.body, &reported) == nil && reported.isValid()
+}
+
+// unconfirmedRefusal is the failure of an attempt whose address may be outdated.
+func unconfirmedRefusal(node, cluster string, lookupErr error) *failure {
+	const format = "the last known address of %s seems to belong to another cluster, not to %s, and the DNS lookup did not succeed: %v"
+	return &failure{kind: notApplied, message: fmt.Sprintf(format, node, cluster, lookupErr), hint: lookupHint, cause: lookupErr}
+}
+
+// pinnedRefusal ends the call of a pinned client whose cluster no longer runs.
+func pinnedRefusal(node, pinned string) *failure {
+	const format = "%s must not be used: this client is pinned to cluster %s by %s, and the node is in another cluster"
+	return &failure{kind: rejected, isFenced: true, message: fmt.Sprintf(format, node, pinned, pinSettings), hint: fencedHint}
+}
+
+// searchOwnCluster looks for the client's own cluster after a node has sent a refusal. If that
+// cluster runs nowhere, it returns true and an address of the node that has responded.
+func (s sender) searchOwnCluster(ctx context.Context, node string, refusing net.IPAddr, own string, failedNodes []string) (net.IPAddr, bool) {
+	// Learned members would keep an unpinned client on the old cluster after a switch by DNS.
+	nodes := s.nodes.configured
+	if s.fence.pinned != "" || !contains(nodes, node) {
+		nodes = union(s.nodes.known(), []string{node})
+	}
+	statuses, stop := s.requestStatuses(ctx, nodes, own)
+	defer stop()
+	var chosen net.IPAddr
+	hasResponded := false
+	for status := range statuses {
+		hasFailed := status.node == node || contains(failedNodes, status.node)
+		if stillRuns(status.received, own, hasFailed) {
+			return net.IPAddr{}, false
+		}
+		// Another address of the name may lead to a node of the old cluster that has no quorum.
+		if status.node == node && (!hasResponded || isSameAddress(status.address, refusing)) {
+			chosen = status.address
+			hasResponded = true
+		}
+	}
+	// A search that the call or the client has cut short proves nothing.
+	return chosen, hasResponded && ctx.Err() == nil && s.lifetime.Err() == nil
+}
+
+// addressStatus is the response of one of a node's addresses to a status request.
+type addressStatus struct {
+	node     string
+	address  net.IPAddr
+	received response
+}
+
+// requestStatuses requests the status from every address of these nodes concurrently, for at most half
+// of the time left. It closes the channel after the last request has ended. The caller must call the
+// returned function, which ends the requests.
+func (s sender) requestStatuses(ctx context.Context, nodes []string, cluster string) (<-chan addressStatus, context.CancelFunc) {
+	left := timeLeft(ctx)
+	ctx, cancel := context.WithTimeout(ctx, left/2)
+	statuses := make(chan addressStatus)
+	var pending sync.WaitGroup
+	queryAddress := func(node string, address net.IPAddr) {
+		defer pending.Done()
+		r := request{method: http.MethodGet, path: clusterRequest.path, nodeTimeout: left / 4, cluster: cluster, address: &address}
+		if received, failed := s.transport.send(ctx, node, r, s.token.current()); failed == nil {
+			deliver(ctx, statuses, addressStatus{node, address, received})
+		}
+	}
+	queryNode := func(node string) {
+		defer pending.Done()
+		found, _ := s.resolver.resolve(ctx, hostOf(node), refreshWait(left), anyAge) // A failure leaves no address to query.
+		for _, address := range found.addresses {
+			pending.Add(1)
+			go queryAddress(node, address)
+		}
+	}
+	for _, node := range nodes {
+		pending.Add(1)
+		go queryNode(node)
+	}
+	go func() {
+		pending.Wait()
+		close(statuses)
+	}()
+	return statuses, cancel
+}
+
+// stillRuns reports whether the response to a status request shows that the cluster may still grant
+// at that address. hasFailed is whether an attempt of the call has failed at the address's URL.
+func stillRuns(received response, cluster string, hasFailed bool) bool {
+	_, failed := classify("", received)
+	if failed == nil {
+		return showsQuorum(received.body, cluster)
+	}
+	switch failed.code() {
+	case "quota", "overloaded":
+		return true
+	case "other_cluster":
+		return false
+	}
+	// A proxy or an agent may forward only leases.
+	isRejectedByProxy := failed.problem == nil && failed.kind == notApplied
+	return (isRejectedByProxy || failed.kind == rejected) && !hasFailed
+}
+
+// showsQuorum reports whether a status is this cluster's, and has a majority of the voters in contact.
+// The field "leader" is no evidence, because a leader without a quorum still names itself.
+func showsQuorum(body []byte, cluster string) bool {
+	var status struct {
+		Cluster string `json:"cluster"`
+		Members []struct {
+			ID        number `json:"id"`
+			Role      string `json:"role"`
+			Reachable bool   `json:"reachable"`
+		} `json:"members"`
+		LateMembers []number `json:"late_members"`
+	}
+	if json.Unmarshal(body, &status) != nil || status.Cluster != cluster {
+		return false
+	}
+	var voters, inContact int
+	for _, member := range status.Members {
+		if member.Role == "learner" {
+			continue
+		}
+		voters++
+		if member.Reachable || some(status.LateMembers, func(id number) bool { return id == member.ID }) {
+			inContact++
+		}
+	}
+	return 2*inContact > voters
+}

@@ -1,0 +1,167 @@
+package highwater
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"testing"
+)
+
+const (
+	otherClusterBody = `{"code":"other_cluster","outcome":"not_applied","retryable":false}`
+	otherGrantBody   = `{"sequence":"photos","first":1,"last":1,"count":1,"increment":1,"cluster":"b","epoch":2}`
+	healthyBody      = `{"cluster":"a","epoch":1,"members":[{"id":1,"role":"leader","reachable":true}]}`
+)
+
+var leaseRequest = request{method: http.MethodPost, path: "/v1/sequences/photos/leases", sequence: "photos"}
+
+func problemBody(code string, retryable bool) string {
+	return fmt.Sprintf(`{"code":%q,"outcome":"not_applied","retryable":%t}`, code, retryable)
+}
+
+func TestClusterStillRunsOnlyWithAQuorumOrBehindAProxyThatHasNotFailed(t *testing.T) {
+	const up, down = `{"id":1,"role":"leader","reachable":true}`, `{"id":2,"role":"follower","reachable":false}`
+	const unknown, learner = `{"id":3,"role":"follower"}`, `{"id":4,"role":"learner","reachable":true}`
+	status := func(late string, members ...string) string {
+		return fmt.Sprintf(`{"cluster":"a","epoch":1,"leader":1,"members":[%s],"late_members":[%s]}`, strings.Join(members, ","), late)
+	}
+	for _, test := range []struct {
+		status                 int
+		body                   string
+		runs, runsAfterFailure bool
+	}{
+		{200, healthyBody, true, true},
+		{200, status("", up, down, unknown), false, false},
+		{200, status("2", up, down, unknown), true, true},
+		{200, status("", up, down), false, false},
+		{200, status("4", up, down, learner), false, false},
+		{200, strings.Replace(healthyBody, `"a"`, `"b"`, 1), false, false},
+		{200, "{}", false, false},
+		{200, "Welcome", false, false},
+		{429, problemBody("quota", true), true, true},
+		{503, problemBody("overloaded", true), true, true},
+		{503, problemBody("starting", true), false, false},
+		{409, otherClusterBody, false, false},
+		{401, problemBody("unauthenticated", false), true, false},
+		{404, problemBody("unknown_path", false), true, false},
+		{302, "Found", true, false},
+		{404, "Not Found", true, false},
+		{502, "Bad Gateway", false, false},
+	} {
+		received := response{status: test.status, body: []byte(test.body)}
+		if stillRuns(received, "a", false) != test.runs || stillRuns(received, "a", true) != test.runsAfterFailure {
+			t.Errorf("wrong result for %v", test)
+		}
+	}
+}
+
+func TestOlderNodesRejectionIsARefusalOnlyAtALastAddress(t *testing.T) {
+	_, client, _ := fakePhotos(t, Config{})
+	must(client.Lease(background, "photos", 1))
+	unused := request{method: http.MethodPost, sequence: "albums"}
+	read := request{method: http.MethodGet, path: sequencePath("photos"), sequence: "photos"}
+	for _, test := range []struct {
+		request                  request
+		status                   int
+		body                     string
+		isRefusal, atLastAddress bool
+	}{
+		{leaseRequest, 409, otherClusterBody, true, true},
+		{leaseRequest, 201, otherGrantBody, true, true},
+		{leaseRequest, 201, strings.Replace(otherGrantBody, `"b"`, `"a"`, 1), false, false},
+		{leaseRequest, 200, `{"cluster":"b"}`, false, false},
+		{clusterRequest, 200, `{"cluster":"b","epoch":2}`, true, true},
+		{read, 200, `{"cluster":"b","epoch":2}`, false, false},
+		{leaseRequest, 409, problemBody("cluster_mismatch", false), false, false},
+		{leaseRequest, 401, problemBody("unauthenticated", false), false, true},
+		{leaseRequest, 404, problemBody("unknown_sequence", false), false, true},
+		{unused, 404, problemBody("unknown_sequence", false), false, false},
+	} {
+		test.request.cluster = "a"
+		isRefusal := func(lookupErr error) bool {
+			received := response{status: test.status, body: []byte(test.body), lookupErr: lookupErr}
+			var failed *failure
+			received.cluster, failed = classify("", received)
+			return client.caller.sender.isRefusal(test.request, received, failed)
+		}
+		if isRefusal(nil) != test.isRefusal || isRefusal(errNoSuchHost) != test.atLastAddress {
+			t.Errorf("wrong result for %s to %q", test.body, test.request.path)
+		}
+	}
+}
+
+// addressedTransport passes each request to a function.
+type addressedTransport struct {
+	// FakeCluster supplies the methods other than send.
+	FakeCluster
+	serve func(ctx context.Context, node string, r request) (response, *failure)
+}
+
+func (a *addressedTransport) send(ctx context.Context, node string, r request, _ string) (response, *failure) {
+	return a.serve(ctx, node, r)
+}
+
+// senderOfClusterA returns a sender that lists http://ids.test and has learned http://member.test. Each
+// name has the addresses "old" and "new".
+func senderOfClusterA(t *testing.T, pinned string, serve func(context.Context, string, request) (response, *failure)) sender {
+	client, _ := scripted(t, Config{URLs: []string{"ids.test"}}, nil)
+	s := client.caller.sender
+	s.transport = &addressedTransport{serve: serve}
+	s.fence.current = identity{"a", 1}
+	s.fence.pinned = pinned
+	s.nodes.learn([]string{"http://member.test"})
+	s.resolver.lookupHost = func(context.Context, string) ([]net.IPAddr, error) {
+		return []net.IPAddr{{Zone: "old"}, {Zone: "new"}}, nil
+	}
+	return s
+}
+
+// searchAfterRefusal searches for cluster "a" after a refusal by the address "new" of the node.
+func searchAfterRefusal(ctx context.Context, s sender, node string) (net.IPAddr, bool) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	return s.searchOwnCluster(ctx, node, net.IPAddr{Zone: "new"}, "a", nil)
+}
+
+func TestLearnedMembersCountOnlyWithAPinOrIfOneOfThemRefused(t *testing.T) {
+	for _, test := range []struct {
+		pinned, refusing string
+		mayLeave         bool
+	}{{"", "http://ids.test", true}, {"a", "http://ids.test", false}, {"", "http://member.test", false}} {
+		s := senderOfClusterA(t, test.pinned, func(_ context.Context, node string, r request) (response, *failure) {
+			if node == "http://member.test" && r.address.Zone == "old" {
+				return reply(http.StatusOK, healthyBody)
+			}
+			return reply(http.StatusConflict, otherClusterBody)
+		})
+		_, mayLeave := searchAfterRefusal(background, s, test.refusing)
+		equal(t, mayLeave, test.mayLeave)
+	}
+}
+
+func TestClientLeavesOnlyForAnAddressThatRespondsAndPrefersTheRefusingOne(t *testing.T) {
+	for responding, want := range map[string]string{"old new": "new", "old": "old", "": ""} {
+		s := senderOfClusterA(t, "", func(_ context.Context, _ string, r request) (response, *failure) {
+			if !strings.Contains(responding, r.address.Zone) {
+				return response{}, &failure{kind: notApplied}
+			}
+			return reply(http.StatusBadGateway, "")
+		})
+		address, mayLeave := searchAfterRefusal(background, s, "http://ids.test")
+		equal(t, address.Zone, want)
+		equal(t, mayLeave, want != "")
+	}
+}
+
+func TestSearchOfAClosedClientDoesNotLeaveTheCluster(t *testing.T) {
+	s := senderOfClusterA(t, "", func(context.Context, string, request) (response, *failure) {
+		return reply(http.StatusConflict, otherClusterBody)
+	})
+	s.lifetime = canceled()
+
+	_, mayLeave := searchAfterRefusal(background, s, "http://ids.test")
+
+	equal(t, mayLeave, false)
+}
