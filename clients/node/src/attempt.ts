@@ -5,13 +5,15 @@ import type { Token } from "./credentials.js";
 import { Closed, type Problem, Refused, Unavailable } from "./errors.js";
 import { type JsonObject, parseObject } from "./json.js";
 import type { Signal } from "./options.js";
+import type { Resolver } from "./resolver.js";
+import { isGrant } from "./results.js";
 import {
   type HttpRequest,
   type HttpResponse,
+  LAST_ADDRESS_HINT,
   LOOKUP_HINT,
   type NoResponse,
-  type Objection,
-  type Probe,
+  type Origin,
   TIMEOUT_HINT,
   type Transport,
 } from "./transport.js";
@@ -22,7 +24,7 @@ export const NODE_TIMEOUT_MIN_MS = 10;
 const MARGIN_MAX_MS = 250;
 const CONNECT_TIMEOUT_MAX_MS = 1_000;
 /** The refresh wait of a background request, which has no hedge delay. */
-const DEFAULT_REFRESH_WAIT_MS = 200;
+export const DEFAULT_REFRESH_WAIT_MS = 200;
 const BACKOFF_FIRST_MS = 20;
 const BACKOFF_MAX_MS = 500;
 const RETRY_AFTER_MAX_MS = 60_000;
@@ -43,7 +45,19 @@ export interface ApiRequest {
   readonly isHedged?: boolean;
   /** The refresh wait, which is a quarter of the call's hedge delay. */
   readonly refreshWaitMs?: number;
+  /** The nodes at which an attempt of the same call had failed when this one started. */
+  readonly failedNodes?: readonly string[] | undefined;
 }
+
+/** Narrows where a request may be served. */
+export interface Target {
+  /** The cluster to name. A node of another cluster refuses the request. */
+  readonly cluster?: string | undefined;
+  /** The one address of the node's host to use, on a connection that is not pooled. */
+  readonly address?: string | undefined;
+}
+
+export type SendAttempt = (node: string, request: ApiRequest, timeoutMs: number) => Promise<Success | Failure>;
 
 export interface Success extends HttpResponse {
   readonly kind: "success";
@@ -51,13 +65,26 @@ export interface Success extends HttpResponse {
 }
 
 export interface Failure {
-  /** `rejected` is final. The other two may be retried, and after `unknown` the request may have been applied. */
-  readonly kind: "rejected" | "notApplied" | "unknown";
+  /**
+   * `rejected` is final, and `fenced` ends the call of a pinned client. The other two may be retried, and after `unknown`
+   * the request may have been applied.
+   */
+  readonly kind: "rejected" | "fenced" | "notApplied" | "unknown";
   readonly message: string;
   readonly hint: string;
   readonly status?: number;
   readonly problem?: Problem;
   readonly retryAfterMs?: number | undefined;
+  readonly origin?: Origin | undefined;
+}
+
+export function isLease({ method, path }: ApiRequest): boolean {
+  return method === "POST" && path.endsWith("/leases");
+}
+
+/** Returns the name of the sequence in a request's path, if it has one. */
+export function sequenceOf(path: string): string | undefined {
+  return /^\/v1\/sequences\/([^/?]+)/.exec(path)?.[1];
 }
 
 /** Returns how long to leave a node alone after a failure. */
@@ -77,7 +104,7 @@ export function unavailable(last: Failure | undefined): Unavailable {
 }
 
 export function refused({ problem, hint }: Failure, path = ""): Refused {
-  const sequence = problem?.code === "unknown_sequence" && /^\/v1\/sequences\/([^/?]+)/.exec(path)?.[1];
+  const sequence = problem?.code === "unknown_sequence" && sequenceOf(path);
   if (sequence) {
     const command = `highwater sequence create ${sequence}`;
     hint = `check the name; only if it has never issued ids, here or in another system, run \`${command}\``;
@@ -100,12 +127,21 @@ export class Sender {
     this.#cluster = cluster;
   }
 
+  get resolver(): Resolver | undefined {
+    return this.#transport.resolver;
+  }
+
   /** Sends the request. If the node rejects the token and its file has a new one, the failure may be retried. */
-  async attempt(node: string, request: ApiRequest, timeoutMs: number): Promise<Success | Failure> {
+  async attempt(node: string, request: ApiRequest, timeoutMs: number, target?: Target): Promise<Success | Failure> {
     const until = now() + timeoutMs;
     const secret = this.#token.secret;
-    const probe = this.#probe(node, until);
-    const result = classify(node, await this.#transport.send({ ...this.#encode(node, request, timeoutMs, secret), probe }));
+    const result = classify(node, await this.#transport.send(this.#encode(node, request, timeoutMs, secret, target)));
+    const { origin } = result;
+    if (origin?.dnsProblem !== undefined && !isFromNode(request, result)) {
+      origin.demote();
+      origin.close();
+      return fromOtherService(node, result, origin.dnsProblem);
+    }
     if (!rejectsToken(result)) return result;
     const hint = secret
       ? "check that the token belongs to this cluster and has not expired or been revoked"
@@ -114,35 +150,26 @@ export class Sender {
     return { ...result, hint, kind: hasNewToken ? "notApplied" : result.kind };
   }
 
+  /** Sends the request, and does not reread the token file after a rejection. */
+  async send(node: string, request: ApiRequest, timeoutMs: number, target: Target): Promise<Success | Failure> {
+    return classify(node, await this.#transport.send(this.#encode(node, request, timeoutMs, this.#token.secret, target)));
+  }
+
   /** Sends a request to a URL that may not be a node's. It has no token, and no call reuses its connection. */
   async sendToUnknown(url: string, request: ApiRequest, timeoutMs: number): Promise<HttpResponse | NoResponse> {
     const encoded = this.#encode(url, request, timeoutMs, undefined);
-    return this.#transport.send({ ...encoded, headers: { ...encoded.headers, connection: "close" } });
-  }
-
-  /** Returns the test for a last address of `node`. Its responses reach neither the fence nor the cluster check. */
-  #probe(node: string, until: number): Probe | undefined {
-    const cluster = this.#cluster();
-    if (cluster === undefined) return undefined;
-    return async (send, signal) => {
-      const request = { method: "GET", path: "/v1/cluster", nodeTimeoutMs: NODE_TIMEOUT_MIN_MS, signal } as const;
-      const secret = this.#token.secret;
-      let response = await send(this.#encode(node, request, until - now(), secret));
-      if (rejectsToken(classify(node, response)) && (await this.#token.reload(secret, until - now(), signal))) {
-        response = await send(this.#encode(node, request, until - now(), this.#token.secret));
-      }
-      return objection(response, cluster);
-    };
+    return this.#transport.send({ ...encoded, knowsCluster: false, headers: { ...encoded.headers, connection: "close" } });
   }
 
   /** Builds the HTTP request. The node's timeout is shorter than `timeoutMs`, so that its own error arrives in time. */
-  #encode(node: string, request: ApiRequest, timeoutMs: number, secret: string | undefined): HttpRequest {
+  #encode(node: string, request: ApiRequest, timeoutMs: number, secret: string | undefined, target?: Target): HttpRequest {
     if (this.#closed) throw new Closed("the client is closed");
     const usableMs = timeoutMs - Math.min(MARGIN_MAX_MS, timeoutMs / 5);
     const nodeTimeoutMs = Math.max(Math.min(usableMs, request.nodeTimeoutMs ?? Infinity), NODE_TIMEOUT_MIN_MS);
     // With either value, the node cancels the request if its connection closes.
     const headers: Record<string, string> = { "highwater-hedged": String(request.isHedged ?? false) };
     if (secret !== undefined) headers.authorization = `Bearer ${secret}`;
+    if (target?.cluster !== undefined) headers["highwater-cluster"] = target.cluster;
     if (request.key !== undefined) headers["idempotency-key"] = request.key;
     if (request.isOptional) headers["highwater-optional"] = "true";
     if (request.body !== undefined) headers["content-type"] = "application/json";
@@ -156,12 +183,18 @@ export class Sender {
       connectTimeoutMs: this.#connectTimeoutMs,
       refreshWaitMs: request.refreshWaitMs ?? DEFAULT_REFRESH_WAIT_MS,
       signal: request.signal,
+      knowsCluster: this.#cluster() !== undefined,
+      address: target?.address,
     };
   }
 
   /** Looks up the host names of these nodes in the background. */
   track(nodes: readonly string[]): void {
-    if (!this.#closed) this.#transport.track?.(nodes);
+    if (!this.#closed) this.resolver?.track(nodes);
+  }
+
+  closeIdle(node: string): void {
+    this.#transport.closeIdle?.(node);
   }
 
   reconnect(): void {
@@ -183,20 +216,17 @@ function rejectsToken(result: Success | Failure): result is Failure & { readonly
   return result.kind !== "success" && result.problem?.code === "unauthenticated";
 }
 
-/** Returns why a client of `cluster` must not use the address that responded to a probe, or `undefined` if it may. */
-function objection(response: HttpResponse | NoResponse, cluster: string): Objection | undefined {
-  if ("cause" in response) return { reason: response.cause };
-  const { status, headers } = response;
-  const body = parseObject(response.text);
-  if (isProblem(body)) return { reason: `it returned ${body.code}`, isDispute: body.code === "unauthenticated" };
-  if (status < 300 && typeof body?.cluster === "string") {
-    return body.cluster === cluster
-      ? undefined
-      : { reason: `it belongs to another cluster, ${body.cluster}`, isDispute: true };
-  }
-  // A proxy may forward only leases, and the fence still checks each grant.
-  const isFromProxy = status >= 300 && status < 500 && headers["highwater-node"] === undefined;
-  return isFromProxy ? undefined : { reason: `it returned HTTP ${status}` };
+function isFromNode(request: ApiRequest, result: Success | Failure): boolean {
+  return result.kind === "success" ? !isLease(request) || isGrant(result.body) : result.problem !== undefined;
+}
+
+/** Returns the failure for a response from a last address that no node sent. */
+function fromOtherService(node: string, result: Success | Failure, dnsProblem: string): Failure {
+  const { status = 0 } = result;
+  const message = `the last known address of ${node} returned HTTP ${status} without a Highwater response body (${dnsProblem})`;
+  // A proxy does not replace the body of a success, so no node has received the request.
+  if (result.kind === "success" || status < 300) return { kind: "notApplied", message, hint: LAST_ADDRESS_HINT };
+  return { ...result, message, hint: LAST_ADDRESS_HINT };
 }
 
 function classify(node: string, response: HttpResponse | NoResponse): Success | Failure {
@@ -206,7 +236,7 @@ function classify(node: string, response: HttpResponse | NoResponse): Success | 
       ? { kind: "unknown", message: `${node} sent no complete response (${cause})`, hint }
       : { kind: "notApplied", message: `cannot connect to ${node} (${cause})`, hint };
   }
-  const { status } = response;
+  const { status, origin } = response;
   const body = parseObject(response.text);
   if (body && status >= 200 && status < 300) return { ...response, kind: "success", body };
   const seconds = String(response.headers["retry-after"]);
@@ -219,6 +249,7 @@ function classify(node: string, response: HttpResponse | NoResponse): Success | 
       hint: "check that the URL points to a node's API port, and check any proxy in between",
       status,
       retryAfterMs,
+      origin,
     };
   }
   const isFinal = !body.retryable && status < 500;
@@ -229,5 +260,6 @@ function classify(node: string, response: HttpResponse | NoResponse): Success | 
     status,
     problem: body,
     retryAfterMs,
+    origin,
   };
 }

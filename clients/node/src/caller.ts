@@ -1,13 +1,11 @@
 // Admits calls, and limits the load that all calls of a client together put on the cluster.
 
-import { type Sender, unavailable } from "./attempt.js";
+import { unavailable } from "./attempt.js";
 import { interruptible, onAbort } from "./cancel.js";
 import { now, setTimer } from "./clock.js";
-import type { Nodes } from "./nodes.js";
 import { type Call, type Cluster, RetryLoop } from "./retry.js";
 import { RetryBudget } from "./retry-budget.js";
 import { Slots } from "./slots.js";
-import type { Topology } from "./topology.js";
 
 /**
  * Further calls queue before they choose a node, so that a burst is not mistaken for a slow node. A call releases its
@@ -29,9 +27,9 @@ export class Caller {
   readonly #firstAttempts = new Slots(FIRST_ATTEMPTS_IN_FLIGHT_MAX);
   #latestDeadline = 0;
 
-  constructor(nodes: Nodes, sender: Sender, topology: Topology, deadlineMs: number) {
+  constructor(cluster: Omit<Cluster, "retries">, deadlineMs: number) {
     this.deadlineMs = deadlineMs;
-    this.#cluster = { nodes, sender, topology, retries: new RetryBudget() };
+    this.#cluster = { ...cluster, retries: new RetryBudget() };
   }
 
   call<T>(call: Call<T>, until = now() + this.deadlineMs): Promise<T> {

@@ -33,6 +33,7 @@ import {
   settingsBody,
   trailingOptions,
 } from "./options.js";
+import { OtherCluster } from "./other-cluster.js";
 import { ReserveSlots } from "./reserve-slots.js";
 import { type Advanced, type Grant, type IdRange, type SequenceState, toAdvanced, toSequenceState } from "./results.js";
 import type { Call } from "./retry.js";
@@ -65,7 +66,7 @@ function createSender(nodes: Nodes, fence: Fence, options: InternalOptions, dead
   const caPath = checkPath("caFile", options.caFile) ?? fromEnvironment(options, "HIGHWATER_CA_CERT");
   const usesTls = nodes.configured.some((node) => node.startsWith("https:"));
   const transport = fake ?? new HttpTransport(usesTls && caPath !== undefined ? new CaFile(caPath) : undefined);
-  return new Sender(transport, token, deadlineMs, () => fence.pinned ?? fence.cluster);
+  return new Sender(transport, token, deadlineMs, () => fence.expected);
 }
 
 /** A client of one cluster. One is enough for a process. It connects on its first call. */
@@ -96,10 +97,12 @@ export class Client {
     this.#bounds = toBounds(options, { ...DEFAULT_BOUNDS, reserveMs });
     this.#fence = new Fence(clusterId === undefined ? undefined : checkClusterId(clusterId));
     this.#sender = createSender(nodes, this.#fence, options, deadlineMs);
-    const topology = new Topology(nodes, this.#sender, this.#fence, deadlineMs, () => {
+    const otherCluster = new OtherCluster(this.#sender, nodes, this.#fence);
+    const topology = new Topology(nodes, this.#sender, otherCluster, this.#fence, deadlineMs, () => {
       for (const name of this.#handles.keys()) this.#dropBuffer(name);
     });
-    this.#caller = new Caller(nodes, this.#sender, topology, deadlineMs);
+    const send = otherCluster.attempt.bind(otherCluster);
+    this.#caller = new Caller({ nodes, send, resolver: this.#sender.resolver, topology }, deadlineMs);
     this.#leases = new Leases(this.#caller, this.#fence, topology);
   }
 

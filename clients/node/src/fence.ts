@@ -40,6 +40,11 @@ export class Fence {
     return this.#current?.cluster;
   }
 
+  /** The cluster that the client names in its attempts. */
+  get expected(): string | undefined {
+    return this.pinned ?? this.cluster;
+  }
+
   history(sequence: string): Readonly<SequenceHistory> | undefined {
     return this.#sequences.get(sequence);
   }

@@ -2,7 +2,7 @@
 //
 // Every attempt may run until the deadline. One that has no response is hedged: another starts alongside it.
 
-import { type ApiRequest, type Failure, NODE_TIMEOUT_MIN_MS, type Sender, type Success } from "./attempt.js";
+import { type ApiRequest, type Failure, NODE_TIMEOUT_MIN_MS, type SendAttempt, type Success } from "./attempt.js";
 import { onAbort } from "./cancel.js";
 import { now, setTimer } from "./clock.js";
 
@@ -35,7 +35,7 @@ interface Attempt {
 export class Attempts {
   /** The time after which no retry or hedge should start. */
   readonly lastStart: number;
-  readonly #sender: Sender;
+  readonly #send: SendAttempt;
   readonly #request: ApiRequest;
   readonly #until: number;
   readonly #delayMs: number;
@@ -43,9 +43,9 @@ export class Attempts {
   /** The attempts whose result `next` has not returned, the oldest first. */
   #inFlight: Attempt[] = [];
 
-  constructor(sender: Sender, request: ApiRequest, { until, totalMs }: Deadline) {
+  constructor(send: SendAttempt, request: ApiRequest, { until, totalMs }: Deadline) {
     this.lastStart = until - Math.max(ATTEMPT_TIME_MIN_MS, Math.min(totalMs / 50, RETRY_TIME_MAX_MS));
-    this.#sender = sender;
+    this.#send = send;
     this.#request = request;
     this.#until = until;
     this.#delayMs = Math.min(HEDGE_DELAY_MAX_MS, totalMs / 3);
@@ -83,11 +83,11 @@ export class Attempts {
     return this.next(rejected.received + REJECTION_GRACE_MS + commitsMs);
   }
 
-  start(node: string): void {
+  start(node: string, failedNodes?: readonly string[]): void {
     const started = now();
     const { signal } = this.#cancellation;
-    const request = { ...this.#request, signal, isHedged: !this.isIdle, refreshWaitMs: this.#delayMs / 4 };
-    this.#inFlight.push({ node, started, result: this.#sender.attempt(node, request, this.#until - started) });
+    const request = { ...this.#request, signal, isHedged: !this.isIdle, refreshWaitMs: this.#delayMs / 4, failedNodes };
+    this.#inFlight.push({ node, started, result: this.#send(node, request, this.#until - started) });
   }
 
   /**

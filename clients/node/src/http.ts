@@ -1,19 +1,19 @@
 // The transport for real nodes: HTTP/1.1 with or without TLS, over pooled connections.
 
-import type { LookupAddress } from "node:dns";
 import { Agent, type ClientRequest, type IncomingMessage, request as httpRequest } from "node:http";
 import { Agent as TlsAgent, request as tlsRequest } from "node:https";
-import { type LookupFunction, Socket } from "node:net";
+import { isIP, type LookupFunction, Socket } from "node:net";
 import { TLSSocket } from "node:tls";
 
-import { Addresses, type Connecting } from "./addresses.js";
 import { onAbort } from "./cancel.js";
 import { now, onNetwork, setTimer } from "./clock.js";
+import { Connection, evict } from "./connection.js";
 import type { CaFile } from "./credentials.js";
 import { hostOf, Resolver } from "./resolver.js";
 import {
   type HttpRequest,
   type HttpResponse,
+  LAST_ADDRESS_HINT,
   LOOKUP_HINT,
   type NoResponse,
   TIMEOUT_HINT,
@@ -33,7 +33,6 @@ const POOL = {
 };
 
 const RESPONSE_HINT = "check that the node is running and that the URL has its API port and the right scheme";
-const LAST_ADDRESS_HINT = "check this machine's DNS servers, and that the node is running";
 /** The fix for a failure to connect, by error code and system call. The first match applies. */
 const CONNECT_HINTS: readonly (readonly [RegExp, string])[] = [
   [/ECONNREFUSED/, "nothing is listening there: start the node, or correct the host and port"],
@@ -44,17 +43,10 @@ const CONNECT_HINTS: readonly (readonly [RegExp, string])[] = [
   [/EPROTO|ERR_SSL/, "the TLS handshake failed: use http:// if the node runs without TLS"],
 ];
 
-/** The choice of addresses for a new connection to a host name. */
-interface Resolving {
-  readonly connecting: Connecting;
-  readonly done: Promise<unknown>;
-}
-
 export class HttpTransport implements Transport {
+  readonly resolver = new Resolver();
   readonly #caFile: CaFile | undefined;
   readonly #inFlight = new Set<ClientRequest>();
-  readonly #resolver = new Resolver();
-  readonly #addresses = new Addresses(this.#resolver, (address) => (request) => this.#sendTo(address, request));
   #pools: { readonly plain: Agent; readonly tls: TlsAgent } | undefined;
   #closed = false;
 
@@ -64,43 +56,54 @@ export class HttpTransport implements Transport {
 
   async send(request: HttpRequest): Promise<HttpResponse | NoResponse> {
     // The pool is keyed by the CAs, so even a check without a wait retires the connections of an old CA.
-    const check = usesTls(request) ? this.#caFile?.check() : undefined;
-    if (!check || hasIdleConnection(this.#pools?.tls, request.node)) return this.#sendPooled(request);
+    const check = usesTls(request.url) ? this.#caFile?.check() : undefined;
+    if (!check) return this.#dispatch(request);
+    if (request.address === undefined && this.#idleSockets(request.node).length > 0) return this.#dispatch(request);
     const until = now() + request.timeoutMs;
     await check.waitUntilAge(Math.min(request.refreshWaitMs, request.timeoutMs / 2), request.signal);
     if (this.#closed || request.signal?.aborted) return { sent: false, cause: "aborted", hint: "retry the call" };
-    return this.#sendPooled({ ...request, timeoutMs: until - now() });
+    return this.#dispatch({ ...request, timeoutMs: until - now() });
   }
 
-  #sendPooled(request: HttpRequest): Promise<HttpResponse | NoResponse> {
+  #dispatch(request: HttpRequest): Promise<HttpResponse | NoResponse> {
+    return request.address === undefined ? this.#sendPooled(request) : this.#sendTo(request.address, request);
+  }
+
+  /** `answer` has the addresses for a new connection, if a lookup has just ended. */
+  #sendPooled(request: HttpRequest, answer?: readonly string[]): Promise<HttpResponse | NoResponse> {
     const { plain, tls } = (this.#pools ??= { plain: new Agent(POOL), tls: new TlsAgent(POOL) });
-    let ended: AbortController | undefined;
-    let resolving: Resolving | undefined;
+    const pool = usesTls(request.url) ? tls : plain;
+    let opening: Connection | undefined;
     // The pool calls this before `#open` returns, and only for a new connection to a host name.
-    const outgoing: ClientRequest = this.#open(request, usesTls(request) ? tls : plain, (host, options, callback) => {
-      ended = new AbortController();
-      const connecting = { host, request, ended: ended.signal };
-      const done = this.#addresses
-        .choose(connecting)
+    const outgoing: ClientRequest = this.#open(request, pool, (host, options, callback) => {
+      opening = new Connection(this.resolver, pool, host, request, answer);
+      opening.addresses
         .then(
           (addresses) => deliver(addresses, options, callback),
           (error: Error) => callback(error, []),
         )
         .catch((error: Error) => outgoing.destroy(error));
-      resolving = { connecting, done };
     });
-    return onNetwork(exchange(outgoing, request, resolving)).finally(() => {
+    const result = onNetwork(exchange(outgoing, request, opening)).finally(() => {
       this.#inFlight.delete(outgoing);
-      ended?.abort();
+      opening?.abandonIfPending();
+    });
+    if (!opening) return result;
+    const until = now() + request.timeoutMs;
+    return result.then((ended) => {
+      const newer = opening?.replacement;
+      const isSent = !("cause" in ended) || ended.sent;
+      if (!newer || isSent || this.#closed || request.signal?.aborted) return ended;
+      return this.#sendPooled({ ...request, timeoutMs: until - now() }, newer);
     });
   }
 
   /** Sends a request to one address of its host. The connection then closes, because it may lead to another cluster. */
-  #sendTo(address: LookupAddress, request: HttpRequest): Promise<HttpResponse | NoResponse> {
+  #sendTo(address: string, request: HttpRequest): Promise<HttpResponse | NoResponse> {
     const outgoing = this.#open(request, false, (_host, options, callback) => {
       process.nextTick(deliver, [address], options, callback);
     });
-    return exchange(outgoing, request, undefined).finally(() => this.#inFlight.delete(outgoing));
+    return onNetwork(exchange(outgoing, request, undefined)).finally(() => this.#inFlight.delete(outgoing));
   }
 
   #open(request: HttpRequest, agent: Agent | false, lookup: LookupFunction): ClientRequest {
@@ -109,13 +112,20 @@ export class HttpTransport implements Transport {
     const options = { method, headers, agent, lookup, autoSelectFamilyAttemptTimeout: perAddressMs };
     // NODE_TLS_REJECT_UNAUTHORIZED=0 would otherwise disable verification against the CA file.
     const trust = this.#caFile && { ca: this.#caFile.certificates, rejectUnauthorized: true };
-    const outgoing = usesTls(request) ? tlsRequest(url, { ...options, ...trust }) : httpRequest(url, options);
+    const outgoing = usesTls(url) ? tlsRequest(url, { ...options, ...trust }) : httpRequest(url, options);
     this.#inFlight.add(outgoing);
     return outgoing;
   }
 
-  track(nodes: readonly string[]): void {
-    this.#resolver.track(nodes);
+  #idleSockets(node: string): Socket[] {
+    const pool = usesTls(node) ? this.#pools?.tls : this.#pools?.plain;
+    const prefix = `${hostOf(node)}:${new URL(node).port || (usesTls(node) ? 443 : 80)}:`;
+    const idle = Object.entries(pool?.freeSockets ?? {}).filter(([name]) => name.startsWith(prefix));
+    return idle.flatMap(([, sockets]) => sockets ?? []).filter((socket) => !socket.destroyed);
+  }
+
+  closeIdle(node: string): void {
+    this.#idleSockets(node).forEach(evict);
   }
 
   reconnect(): void {
@@ -129,43 +139,39 @@ export class HttpTransport implements Transport {
 
   close(): void {
     this.#closed = true;
-    this.#resolver.close();
+    this.resolver.close();
     this.reconnect();
     for (const outgoing of this.#inFlight) outgoing.destroy();
   }
 }
 
-function usesTls({ url }: HttpRequest): boolean {
+function usesTls(url: string): boolean {
   return url.startsWith("https:");
-}
-
-function hasIdleConnection(pool: TlsAgent | undefined, node: string): boolean {
-  const prefix = `${hostOf(node)}:${new URL(node).port || 443}:`;
-  const idle = Object.entries(pool?.freeSockets ?? {});
-  return idle.some(([name, sockets]) => name.startsWith(prefix) && sockets?.some((socket) => !socket.destroyed));
 }
 
 /** Passes addresses to a socket in the form that it asked for. Before Node.js 18.13, a socket takes only one. */
 function deliver(
-  addresses: readonly LookupAddress[],
+  addresses: readonly string[],
   options: Parameters<LookupFunction>[1],
   callback: Parameters<LookupFunction>[2],
 ): void {
-  const [first] = addresses;
-  if (options.all || !first) callback(null, [...addresses]);
+  const all = addresses.map((address) => ({ address, family: isIP(address) }));
+  const [first] = all;
+  if (options.all || !first) callback(null, all);
   else callback(null, first.address, first.family);
 }
 
-/** Completes a request. */
+/** Completes a request. `opening` is its connection, if that is a new one to a host name. */
 function exchange(
   outgoing: ClientRequest,
   request: HttpRequest,
-  resolving: Resolving | undefined,
+  opening: Connection | undefined,
 ): Promise<HttpResponse | NoResponse> {
   return new Promise((resolve) => {
     let sent = false;
     let isIntercepted = false;
-    let isResolving = resolving !== undefined;
+    let isResolving = opening !== undefined;
+    let origin = opening;
     let cancelConnectTimer: (() => void) | undefined;
     const finish = (result: HttpResponse | NoResponse): void => {
       cancelTimer();
@@ -174,9 +180,12 @@ function exchange(
       resolve(result);
     };
     const fail = (cause: string, hint: string): void => {
-      const dnsProblem = sent ? undefined : resolving?.connecting.dnsProblem;
-      if (dnsProblem === undefined) finish({ sent, cause, hint });
-      else finish({ sent, cause: `${dnsProblem}; last known address: ${cause}`, hint: LAST_ADDRESS_HINT });
+      if (origin?.dnsProblem === undefined) {
+        finish({ sent, cause, hint });
+      } else {
+        origin.demote();
+        finish({ sent, cause: `${origin.dnsProblem}; last known address: ${cause}`, hint: sent ? hint : LAST_ADDRESS_HINT });
+      }
       outgoing.destroy();
     };
     const failWith = (error: NodeJS.ErrnoException): void => {
@@ -186,8 +195,7 @@ function exchange(
     };
     const timeOut = (): void => {
       sent ||= isIntercepted;
-      const awaitsLookup = isResolving && resolving?.connecting.dnsProblem === undefined;
-      if (awaitsLookup && !sent) fail("the DNS lookup timed out", LOOKUP_HINT);
+      if (isResolving && !sent) fail("the DNS lookup timed out", LOOKUP_HINT);
       else fail("timed out", TIMEOUT_HINT);
     };
     const limitConnecting = (): void => {
@@ -196,6 +204,7 @@ function exchange(
     };
     const cancelTimer = setTimer(request.timeoutMs, timeOut);
     const unsubscribe = request.signal && onAbort(request.signal, () => fail("aborted", "retry the call"));
+    if (opening) opening.onOutdated = () => fail("DNS has other addresses", "retry the call");
 
     outgoing.on("socket", (socket: Socket) => {
       const connected = (): void => {
@@ -206,9 +215,12 @@ function exchange(
       // Interceptors such as msw and nock take the request at once, and report a connection only with the response.
       isIntercepted = ![Socket.prototype, TLSSocket.prototype].includes(Object.getPrototypeOf(socket));
       if (socket.connecting) {
-        socket.unref().once(outgoing.protocol === "https:" ? "secureConnect" : "connect", connected);
-        if (!isIntercepted) void Promise.resolve(resolving?.done).then(limitConnecting);
+        const readyEvent = outgoing.protocol === "https:" ? "secureConnect" : "connect";
+        socket.unref().once(readyEvent, connected);
+        opening?.attach(socket, readyEvent);
+        if (!isIntercepted) void Promise.resolve(opening?.addresses).then(limitConnecting, limitConnecting);
       } else if (!socket.destroyed) {
+        origin = Connection.of(socket);
         connected();
       }
     });
@@ -221,7 +233,12 @@ function exchange(
         else chunks.push(chunk);
       });
       response.on("error", failWith).on("end", () => {
-        finish({ status: response.statusCode ?? 0, headers: response.headers, text: Buffer.concat(chunks).toString() });
+        finish({
+          status: response.statusCode ?? 0,
+          headers: response.headers,
+          text: Buffer.concat(chunks).toString(),
+          origin,
+        });
       });
     });
     outgoing.on("error", failWith).end(request.body);

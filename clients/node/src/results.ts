@@ -59,6 +59,16 @@ export class Grant extends IdRange {
   }
 }
 
+/** @internal */
+export function isGrant(body: JsonObject): boolean {
+  try {
+    void new Grant(body);
+    return true;
+  } catch {
+    return false;
+  }
+}
+
 /** The layout of time-based ids: `Number(id >> BigInt(shift)) + sinceMs` is the Unix time of an id's lease. */
 export interface TimeLayout {
   readonly sinceMs: number;

@@ -6,14 +6,15 @@ import {
   type Failure,
   moreInformative,
   refused,
-  type Sender,
+  type SendAttempt,
   type Success,
   unavailable,
 } from "./attempt.js";
 import { now, withJitter } from "./clock.js";
-import { type Problem, Unavailable, UnknownOutcome } from "./errors.js";
+import { Fenced, type Problem, Unavailable, UnknownOutcome } from "./errors.js";
 import { ATTEMPT_TIME_MIN_MS, Attempts, type Deadline, type Ended } from "./hedging.js";
 import type { Nodes } from "./nodes.js";
+import type { Resolver } from "./resolver.js";
 import type { RetryBudget } from "./retry-budget.js";
 import type { Topology } from "./topology.js";
 
@@ -40,7 +41,8 @@ export interface Call<T> extends ApiRequest {
 /** What the calls of a client share. */
 export interface Cluster {
   readonly nodes: Nodes;
-  readonly sender: Sender;
+  readonly send: SendAttempt;
+  readonly resolver: Resolver | undefined;
   readonly topology: Topology;
   readonly retries: RetryBudget;
 }
@@ -64,6 +66,8 @@ export class RetryLoop<T> {
   /** The most informative failure, and the most informative one of a write that may have been applied. */
   #failure: Failure | undefined;
   #unknown: Failure | undefined;
+  /** Each failure replaces the list, so that an attempt keeps the one from its start. */
+  #failedNodes: readonly string[] | undefined;
   /** After a rejection, no attempt starts, but one in flight may still succeed. */
   #rejected: (Ended & { readonly result: Failure }) | undefined;
 
@@ -72,8 +76,10 @@ export class RetryLoop<T> {
     this.#call = call;
     this.#until = deadline.until;
     this.#releaseSlot = releaseSlot;
-    this.#attempts = new Attempts(cluster.sender, call, deadline);
-    this.#candidates = cluster.nodes.usable.map((node) => ({ node, failures: 0, notBefore: UNTRIED }));
+    this.#attempts = new Attempts(cluster.send, call, deadline);
+    const { usable, configured } = cluster.nodes;
+    const order = cluster.resolver?.order(usable, configured) ?? usable;
+    this.#candidates = order.map((node) => ({ node, failures: 0, notBefore: UNTRIED }));
   }
 
   async run(): Promise<T> {
@@ -140,7 +146,7 @@ export class RetryLoop<T> {
 
   #start(candidate: Candidate): void {
     candidate.notBefore = now();
-    this.#attempts.start(candidate.node);
+    this.#attempts.start(candidate.node, this.#failedNodes);
   }
 
   /** Lets queued calls proceed, and directs them away from a node that failed or is silent. */
@@ -153,6 +159,10 @@ export class RetryLoop<T> {
   #noteFailure(node: string, failure: Failure): void {
     const call = this.#call;
     const { kind, problem } = failure;
+    if (kind === "fenced") {
+      this.#abandonAttempts();
+      throw new Fenced(`${failure.message}; ${failure.hint}`);
+    }
     const candidate = this.#candidates.find((other) => other.node === node)!;
     if (problem) call.onProblem?.(problem);
     const yields = problem !== undefined && call.yieldsTo?.(problem, candidate.failures);
@@ -169,6 +179,7 @@ export class RetryLoop<T> {
     // Another attempt of this write may have caused a retryable error, for example by using the quota.
     if (yields && (call.method === "GET" || (!this.#unknown && this.#attempts.isIdle))) throw this.#refuse(failure);
     this.#failure = moreInformative(this.#failure, failure);
+    if (candidate.failures === 0) this.#failedNodes = [...(this.#failedNodes ?? []), node];
     candidate.notBefore = Math.max(candidate.notBefore, now() + withJitter(backoff(failure, candidate.failures++)));
     this.#avoid(node);
   }

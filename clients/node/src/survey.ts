@@ -1,6 +1,6 @@
 // Queries all nodes concurrently for their cluster, and decides how long to wait for slow ones.
 
-import { backoff, type Failure, moreInformative, NODE_TIMEOUT_MIN_MS, type Sender, type Success } from "./attempt.js";
+import { backoff, type Failure, moreInformative, NODE_TIMEOUT_MIN_MS, type SendAttempt, type Success } from "./attempt.js";
 import { now, setTimer, withJitter } from "./clock.js";
 import type { ClusterIdentity } from "./fence.js";
 import { Attempts } from "./hedging.js";
@@ -66,7 +66,7 @@ function hasMajority(reports: readonly Report[]): boolean {
 }
 
 /** Resolves when the reports are conclusive and the wait for slow nodes is over, and at the latest at `until`. */
-export function survey(sender: Sender, nodes: readonly string[], pinned: string | undefined, until: number) {
+export function survey(send: SendAttempt, nodes: readonly string[], pinned: string | undefined, until: number) {
   const reports = nodes.map((node): Report => ({ state: "slow", node }));
   const isPending = ({ state }: Report) => state === "slow" || state === "down";
   const isUsable = (report: Report) =>
@@ -116,7 +116,7 @@ export function survey(sender: Sender, nodes: readonly string[], pinned: string 
       }
     };
     nodes.forEach((node, index) => {
-      const probes = new Attempts(sender, { ...CLUSTER_REQUEST, signal: over.signal }, deadline);
+      const probes = new Attempts(send, { ...CLUSTER_REQUEST, signal: over.signal }, deadline);
       poll(probes, node, index)
         .catch(reject)
         .finally(() => probes.cancel());

@@ -9,6 +9,7 @@ import { learnMembers } from "./discovery.js";
 import { FENCED_HINT, Fenced, Unavailable } from "./errors.js";
 import type { Fence } from "./fence.js";
 import type { Nodes } from "./nodes.js";
+import type { OtherCluster } from "./other-cluster.js";
 import { CLUSTER_REQUEST, type Member, type Report, survey, toReport } from "./survey.js";
 
 const DISCOVERY_INTERVAL_MS = 30_000;
@@ -21,6 +22,7 @@ type Status = "due" | "provisional" | "confirmed";
 export class Topology {
   readonly #nodes: Nodes;
   readonly #sender: Sender;
+  readonly #otherCluster: OtherCluster;
   readonly #fence: Fence;
   readonly #deadlineMs: number;
   readonly #onMismatch: () => void;
@@ -33,9 +35,17 @@ export class Topology {
   #refreshAfter = 0;
 
   /** `onMismatch` runs if a check finds that the buffered ids may come from the wrong cluster. */
-  constructor(nodes: Nodes, sender: Sender, fence: Fence, deadlineMs: number, onMismatch: () => void) {
+  constructor(
+    nodes: Nodes,
+    sender: Sender,
+    otherCluster: OtherCluster,
+    fence: Fence,
+    deadlineMs: number,
+    onMismatch: () => void,
+  ) {
     this.#nodes = nodes;
     this.#sender = sender;
+    this.#otherCluster = otherCluster;
     this.#fence = fence;
     this.#deadlineMs = deadlineMs;
     this.#onMismatch = onMismatch;
@@ -77,7 +87,7 @@ export class Topology {
   }
 
   async #discover(node: string): Promise<void> {
-    const result = await this.#sender.attempt(node, CLUSTER_REQUEST, this.#deadlineMs);
+    const result = await this.#otherCluster.attempt(node, CLUSTER_REQUEST, this.#deadlineMs);
     const report = toReport(node, result, this.#fence.pinned);
     if (report.state === "member" && !this.#fence.conflict(report)) {
       await learnMembers(this.#nodes, this.#sender, report.body, this.#deadlineMs);
@@ -103,7 +113,8 @@ export class Topology {
   }
 
   async #runCheck(until: number): Promise<void> {
-    const found = await survey(this.#sender, this.#nodes.known, this.#fence.pinned, until);
+    const send = this.#otherCluster.check.bind(this.#otherCluster);
+    const found = await survey(send, this.#nodes.known, this.#fence.pinned, until);
     if (!found.isConclusive) throw unavailable(found.lastFailure);
     const { reports } = found;
     const members = reports.filter((report) => report.state === "member");

@@ -1,6 +1,7 @@
 // The interface between the client and the network, which the fake cluster replaces.
 
 import type { Signal } from "./options.js";
+import type { Resolver } from "./resolver.js";
 
 export interface HttpRequest {
   readonly method: string;
@@ -15,20 +16,20 @@ export interface HttpRequest {
   /** The longest wait of a new connection for a lookup or for the CA file, if an earlier result can replace it. */
   readonly refreshWaitMs: number;
   readonly signal: Signal | undefined;
-  /** The test for a last address. A client that knows no cluster has none. */
-  readonly probe?: Probe | undefined;
+  /** Whether the client knows or pins a cluster. Otherwise it uses only recent last addresses. */
+  readonly knowsCluster: boolean;
+  /** The one IP address to send the request to, on a connection that no other request uses. */
+  readonly address: string | undefined;
 }
 
-export type Send = (request: HttpRequest) => Promise<HttpResponse | NoResponse>;
-
-/** Returns why the client must not use the address that `send` reaches, or `undefined` if it may. */
-export type Probe = (send: Send, signal: Signal) => Promise<Objection | undefined>;
-
-/** Why a last address does not pass its probe. */
-export interface Objection {
-  readonly reason: string;
-  /** Whether the probe has found another cluster, or a node that rejects the token. */
-  readonly isDispute?: boolean;
+/** The pooled connection to a host name on which a response has arrived. */
+export interface Origin {
+  /** Why the connection is at a last address, unless it is not or a later answer has contained that address. */
+  readonly dnsProblem: string | undefined;
+  /** Makes new connections try the name's other addresses first. */
+  demote(): void;
+  /** Closes the connection as soon as it is idle. */
+  close(): void;
 }
 
 export interface HttpResponse {
@@ -36,6 +37,7 @@ export interface HttpResponse {
   /** Header names are in lowercase. */
   readonly headers: Readonly<Record<string, string | string[] | undefined>>;
   readonly text: string;
+  readonly origin?: Origin | undefined;
 }
 
 /** The reason that a request got no complete response. */
@@ -47,10 +49,12 @@ export interface NoResponse {
 }
 
 export interface Transport {
+  /** A fake transport looks up no names. */
+  readonly resolver?: Resolver;
   /** Sends one request, and resolves within its timeout. */
   send(request: HttpRequest): Promise<HttpResponse | NoResponse>;
-  /** Looks up the host names of these nodes in the background, and forgets other names. */
-  track?(nodes: readonly string[]): void;
+  /** Closes the idle connections to a node's URL. */
+  closeIdle?(node: string): void;
   /** Makes later requests use new connections. Requests in flight continue. */
   reconnect?(): void;
   close(): void;
@@ -60,4 +64,5 @@ export interface Transport {
 export const TRANSPORT = Symbol("transport");
 
 export const TIMEOUT_HINT = "check the node's load and the network path to it, or raise deadlineMs";
+export const LAST_ADDRESS_HINT = "check this machine's DNS servers, and that the node is running";
 export const LOOKUP_HINT = "check this machine's DNS servers, or raise deadlineMs";

@@ -7,11 +7,12 @@ import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { createServer as createTlsServer } from "node:https";
 import { createRequire } from "node:module";
+import { createServer as createTcpServer } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
 
-import { cli, connect, directory, runScript, waitUntil } from "./support.mjs";
+import { cli, connect, directory, disconnect, PATIENCE_MS, runScript, waitUntil } from "./support.mjs";
 
 const { Resolver } = createRequire(createRequire(import.meta.url).resolve("highwater-client"))("./resolver.js");
 
@@ -19,7 +20,9 @@ const OWN = { cluster: "a".repeat(32), epoch: 1 };
 const RESTORED = { cluster: "b".repeat(32), epoch: 2 };
 const [FIRST, SECOND] = ["127.0.7.1", "127.0.7.2"];
 const FAILURE = Object.assign(new Error("getaddrinfo ENOTFOUND"), { code: "ENOTFOUND" });
-const UNAUTHENTICATED = { code: "unauthenticated", outcome: "not_applied", retryable: false };
+const [UNAUTHENTICATED, UNKNOWN_SEQUENCE, OTHER_CLUSTER] = ["unauthenticated", "unknown_sequence", "other_cluster"].map(
+  (code) => ({ code, outcome: "not_applied", retryable: false }),
+);
 
 let time = Math.ceil(performance.now());
 performance.now = () => time;
@@ -47,25 +50,41 @@ function scriptDns(t) {
 }
 
 /**
- * Starts a node that closes each connection after one request, and records the requests. A test may change `identity`,
- * and set `onStatus(request, response)`, which returns true if it handles a `GET` itself.
+ * Starts a node that records its requests, and closes each connection after one unless `keepsAlive` is set. A test may
+ * change `identity`, and set `intercept(request, response)`, which returns true if it handles the request itself.
  */
 async function scriptNode(t, address, port = 0, tls = undefined) {
-  const node = { identity: OWN, probes: [], leases: 0 };
+  const node = { identity: OWN, requests: [], leases: 0, keepsAlive: false };
   const listener = (request, response) => {
-    response.setHeader("connection", "close");
-    if (request.method === "POST") {
-      const first = ++node.leases + (address === FIRST ? 0 : 1_000);
-      const grant = { sequence: "photos", first, last: first, count: 1, increment: 1, term: 1, index: 1 };
-      return response.end(JSON.stringify({ ...node.identity, ...grant }));
-    }
-    if (request.url.endsWith("/v1/cluster?timeout=10ms")) node.probes.push(request);
-    if (!node.onStatus?.(request, response)) response.end(JSON.stringify(node.identity));
+    node.requests.push(request);
+    if (!node.keepsAlive) response.setHeader("connection", "close");
+    if (node.intercept?.(request, response)) return;
+    const { cluster } = node.identity;
+    if ((request.headers["highwater-cluster"] ?? cluster) !== cluster) return respond(409, OTHER_CLUSTER)(request, response);
+    if (request.method === "GET") return response.end(JSON.stringify(node.identity));
+    const first = ++node.leases + (address === FIRST ? 0 : 1_000);
+    const grant = { sequence: "photos", first, last: first, count: 1, increment: 1, term: 1, index: 1 };
+    response.end(JSON.stringify({ ...node.identity, ...grant }));
   };
   const server = (tls ? createTlsServer(tls, listener) : createServer(listener)).listen(port, address);
   t.after(() => server.close().closeAllConnections());
   await once(server, "listening");
   return Object.assign(node, { server, port: server.address().port });
+}
+
+/** Returns an interceptor that gives every request this response. */
+function respond(status, body) {
+  return (_request, response) => response.writeHead(status).end(typeof body === "string" ? body : JSON.stringify(body));
+}
+
+async function issueCertificates() {
+  const certs = directory();
+  await cli("cert", "ca", "--dir", certs);
+  const issue = async (host, name) => {
+    await cli("cert", "node", host, "--dir", certs, "--name", name);
+    return { cert: readFileSync(join(certs, `${name}.crt`)), key: readFileSync(join(certs, `${name}.key`)) };
+  };
+  return { options: { caFile: join(certs, "ca.crt") }, tls: await issue("ids.test", "own"), issue };
 }
 
 /** Returns a client that has leased once from `node`. Its lookups fail from now on. */
@@ -92,164 +111,275 @@ for (const [fault, answer] of [
   ["fail", FAILURE],
   ["hang", undefined],
 ]) {
-  test(`a client probes and uses its last address while lookups ${fault}`, async (t) => {
-    const { names, node, client } = await outage(t, { options: { token: "secret" } });
+  test(`a client uses its last address without an extra request while lookups ${fault}`, async (t) => {
+    const { names, node, client } = await outage(t);
     names.answer = answer;
-    time += 10_000;
+    node.requests = [];
+    time += 100_000;
 
     assert.equal((await client.lease("photos")).first, 2n);
 
-    const [{ url, headers }] = node.probes;
-    assert.equal(url, "/ids/v1/cluster?timeout=10ms");
-    assert.deepEqual([headers.host, headers.authorization], [`ids.test:${node.port}`, "Bearer secret"]);
-    assert.equal(headers.connection, "close");
+    assert.deepEqual(
+      node.requests.map(({ method }) => method),
+      ["POST"],
+    );
   });
 }
 
-test("a fresh answer wins, and needs no probe", async (t) => {
+test("a fresh answer wins", async (t) => {
   const { names, node, client } = await outage(t);
-  const moved = await scriptNode(t, SECOND, node.port);
+  await scriptNode(t, SECOND, node.port);
   names.answer = [SECOND];
 
   assert.equal((await client.lease("photos")).first, 1_001n);
-  assert.deepEqual([node.probes, moved.probes], [[], []]);
 });
 
-test("an answer that arrives while the probe hangs wins", async (t) => {
-  const { names, node, client } = await outage(t);
-  const moved = await scriptNode(t, SECOND, node.port);
-  // A hedge would have to probe the new address, so only the first attempt can succeed.
-  moved.onStatus = (_request, response) => response.writeHead(502).end();
+test("an answer ends a pending connection to a last address within the same attempt", async (t) => {
+  const { options, tls } = await issueCertificates();
+  const { names, node, client } = await outage(t, { options, tls });
+  const moved = await scriptNode(t, SECOND, node.port, tls);
+  await once(node.server.close(), "close");
+  // The handshake never ends.
+  const silent = createTcpServer((socket) => (socket.resume(), names.release([SECOND]))).listen(node.port, FIRST);
+  t.after(() => silent.close());
+  await once(silent, "listening");
   names.answer = undefined;
-  node.onStatus = () => (names.release([SECOND]), true);
+  names.asked = [];
 
   assert.equal((await client.lease("photos")).first, 1_001n);
+
+  // Another attempt would have started another lookup.
+  assert.deepEqual(names.asked, ["ids.test"]);
+  assert.equal(moved.requests[0].headers["highwater-hedged"], "false");
 });
 
-test("a probe serves other connections for 1 second", async (t) => {
-  const { node, client } = await outage(t);
+for (const state of ["idle", "busy"]) {
+  test(`a connection to a last address is not reused if it is ${state} when an answer lacks that address`, async (t) => {
+    const { names, node, client } = await outage(t);
+    await scriptNode(t, SECOND, node.port);
+    node.keepsAlive = true;
+    names.answer = undefined;
+    const move = () => names.release((names.answer = [SECOND]));
+    if (state === "busy") node.intercept = move;
+    assert.equal((await client.lease("photos")).first, 2n);
 
-  await Promise.all([1, 2, 3].map(() => client.lease("photos")));
+    if (state === "idle") move();
+    await nextTurn();
+
+    assert.equal((await client.lease("photos")).first, 1_001n);
+  });
+}
+
+test("a connection is no longer at a last address after an answer has contained that address", async (t) => {
+  const { names, node, client } = await outage(t);
+  node.keepsAlive = true;
+  names.answer = undefined;
   await client.lease("photos");
-  assert.equal(node.probes.length, 1);
-  time += 1_001;
-  await client.lease("photos");
-  assert.equal(node.probes.length, 2);
-});
+  names.release([SECOND, FIRST]);
+  await nextTurn();
+  node.intercept = respond(401, UNAUTHENTICATED);
 
-test("a hedge does not share a probe that hangs", async (t) => {
-  const { node, client } = await outage(t);
-  node.onStatus = () => node.probes.length === 1 && (time += 201);
-
-  assert.equal((await client.lease("photos")).first, 2n);
-});
-
-test("a last address of another cluster gets no lease, and changes nothing in the client", async (t) => {
-  const { node, client } = await outage(t);
-  node.identity = RESTORED;
-
-  await failsWith(client, /DNS lookup failed: getaddrinfo ENOTFOUND.*another cluster, b+\); check this machine's DNS/);
-
-  node.identity = OWN;
-  node.onStatus = (request) => assert.ok(node.probes.includes(request), "the cluster check has run");
-  assert.equal((await client.lease("photos")).first, 2n);
+  await assert.rejects(client.lease("photos"), { name: "Refused", code: "unauthenticated" });
 });
 
 test("a client whose lookups are all slow follows its name to a restored cluster", async (t) => {
   const { names, node, client } = await outage(t);
   names.answer = undefined;
   node.identity = RESTORED;
-  await failsWith(client, /DNS lookup has not finished.*another cluster/);
+  await failsWith(client, /another cluster.*DNS lookup has not finished/);
+  assert.equal(node.leases, 1);
 
-  time += 2_000;
-  names.release([FIRST]);
+  // An attempt that ends without a refusal clears the mark, so the answer arrives while one is being refused.
+  node.intercept = () => names.release([FIRST]);
 
   assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
 });
 
-for (const [finding, status, body, cause, isDispute] of [
-  ["another cluster", 200, RESTORED, /another cluster/, true],
-  ["a rejected token", 401, UNAUTHENTICATED, /unauthenticated/, true],
-  ["another service", 200, {}, /HTTP 200/, false],
+for (const [finding, intercept, cause] of [
+  ["another cluster", respond(409, OTHER_CLUSTER), /belongs to another cluster/],
+  ["a rejected token", respond(401, UNAUTHENTICATED), /unauthenticated/],
+  ["a missing sequence", respond(404, UNKNOWN_SEQUENCE), /unknown_sequence/],
+  ["a web page", respond(200, "welcome"), /HTTP 200/],
+  ["another service's JSON", respond(200, {}), /HTTP 200/],
+  ["a missing route", respond(404, ""), /HTTP 404/],
 ]) {
-  test(`a late answer is ${isDispute ? "" : "not "}fresh for 60 seconds after a probe finds ${finding}`, async (t) => {
-    const { names, node, client } = await outage(t);
-    const object = (_request, response) => response.writeHead(status).end(JSON.stringify(body));
-    const answerLate = async (ageMs) => {
-      time += 2_000;
-      names.release([FIRST]);
-      await nextTurn();
-      time += ageMs;
-    };
-    names.answer = undefined;
-    node.onStatus = object;
-    await failsWith(client, cause);
+  test(`${finding} at a last address is not applied, and names DNS`, async (t) => {
+    const { node, client } = await outage(t);
+    node.intercept = intercept;
 
-    await answerLate(60_000);
-    if (!isDispute) return failsWith(client, cause);
-    assert.equal((await client.lease("photos")).first, 2n);
-    time += 1;
-    await failsWith(client, cause);
+    await failsWith(
+      client,
+      new RegExp(`${cause.source}.*DNS lookup failed: getaddrinfo ENOTFOUND.*check this machine's DNS`),
+    );
+  });
 
-    // A probe that passes ends the dispute.
-    node.onStatus = undefined;
-    await client.lease("photos");
-    node.onStatus = object;
-    await answerLate(3_000);
-    await failsWith(client, cause);
+  test(`${finding} at a last address does not hide the next address`, async (t) => {
+    const { node, client } = await outage(t, { addresses: [FIRST, SECOND] });
+    await scriptNode(t, SECOND, node.port);
+    Object.assign(node, { intercept, keepsAlive: true });
+
+    assert.equal((await client.lease("photos")).first, 1_001n);
   });
 }
 
-test("a silent last address does not hide a good one", async (t) => {
+test("a last address that sends no response does not hide the next address", async (t) => {
   const { node, client } = await outage(t, { addresses: [FIRST, SECOND] });
   await scriptNode(t, SECOND, node.port);
-  node.onStatus = () => true;
+  node.intercept = disconnect;
 
   assert.equal((await client.lease("photos")).first, 1_001n);
 });
 
-test("a last address passes if a proxy lacks the route, but not after an error or another service's success", async (t) => {
+test("a sequence of which the client has no ids is unknown at a last address too", async (t) => {
   const { node, client } = await outage(t);
+  node.intercept = respond(404, UNKNOWN_SEQUENCE);
 
-  node.onStatus = (_request, response) => response.end("welcome");
-  await failsWith(client, /DNS.*HTTP 200/);
-  node.onStatus = (_request, response) => response.writeHead(502).end();
-  await failsWith(client, /DNS.*HTTP 502/);
-  node.onStatus = (_request, response) => response.writeHead(401).end(JSON.stringify(UNAUTHENTICATED));
-  await failsWith(client, /DNS.*unauthenticated/);
-  node.onStatus = (_request, response) => response.writeHead(404).end();
-  assert.equal((await client.lease("photos")).first, 2n);
+  await assert.rejects(client.lease("albums"), { name: "Refused", code: "unknown_sequence" });
 });
 
-test("a probe rereads the token file after a rejection", async (t) => {
+test("the cluster check treats another cluster at a last address as unreachable", async (t) => {
+  for (const intercept of [respond(200, RESTORED), respond(401, UNAUTHENTICATED)]) {
+    const { names, node, client } = await outage(t);
+    names.answer = [FIRST];
+    // This error makes the next call repeat the check.
+    node.intercept = respond(404, UNKNOWN_SEQUENCE);
+    await assert.rejects(client.lease("photos"), { code: "unknown_sequence" });
+    names.answer = FAILURE;
+    Object.assign(node, { intercept, requests: [] });
+
+    await failsWith(client, /another cluster.*DNS lookup failed/);
+
+    assert.ok(node.requests.every(({ method, headers }) => method === "GET" && !headers["highwater-cluster"]));
+  }
+});
+
+test("a rejection at a last address rereads the token file", async (t) => {
   const tokenFile = join(directory(), "token");
   writeFileSync(tokenFile, "old", { mode: 0o600 });
   const { node, client } = await outage(t, { options: { tokenFile } });
   writeFileSync(tokenFile, "new");
-  node.onStatus = ({ headers }, response) =>
-    headers.authorization !== "Bearer new" && response.writeHead(401).end(JSON.stringify(UNAUTHENTICATED));
+  node.intercept = (request, response) =>
+    request.headers.authorization !== "Bearer new" && respond(401, UNAUTHENTICATED)(request, response);
 
   assert.equal((await client.lease("photos")).first, 2n);
 });
 
 test("the certificate at a last address must have the node's name", async (t) => {
-  const certs = directory();
-  await cli("cert", "ca", "--dir", certs);
-  const issue = async (host, name) => {
-    await cli("cert", "node", host, "--dir", certs, "--name", name);
-    return { cert: readFileSync(join(certs, `${name}.crt`)), key: readFileSync(join(certs, `${name}.key`)) };
-  };
-  const { node, client } = await outage(t, {
-    options: { caFile: join(certs, "ca.crt") },
-    tls: await issue("ids.test", "own"),
-  });
+  const { options, tls, issue } = await issueCertificates();
+  const { node, client } = await outage(t, { options, tls });
   assert.equal((await client.lease("photos")).first, 2n);
 
   node.server.setSecureContext(await issue(FIRST, "other"));
-  time += 1_001;
 
   await failsWith(client, /DNS lookup failed.*does not match certificate's altnames/);
-  assert.equal(node.probes.length, 1);
+});
+
+test("the status request goes to every address, with the URL's host name, the token and the cluster", async (t) => {
+  const { options, tls } = await issueCertificates();
+  const { names, node, client } = await outage(t, { options: { ...options, token: "secret" }, tls });
+  const healthy = await scriptNode(t, SECOND, node.port, tls);
+  healthy.identity = { ...OWN, members: [{ id: 1, reachable: true }] };
+  names.answer = [FIRST, SECOND];
+  node.identity = RESTORED;
+
+  assert.equal((await client.lease("photos")).cluster, OWN.cluster);
+
+  const [{ url, headers }] = healthy.requests;
+  assert.match(url, /^\/ids\/v1\/cluster\?/);
+  assert.deepEqual(
+    [headers.host, headers.authorization, headers["highwater-cluster"], headers.connection],
+    [`ids.test:${node.port}`, "Bearer secret", OWN.cluster, "close"],
+  );
+});
+
+test("the request without a name goes to the address of the other cluster", async (t) => {
+  const { names, node, client } = await outage(t);
+  const restored = await scriptNode(t, SECOND, node.port);
+  restored.identity = RESTORED;
+  names.answer = [SECOND];
+  // The first address leads to a node that has lost its quorum.
+  restored.intercept = () => void (names.answer = [FIRST, SECOND]);
+
+  assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
+});
+
+/** Returns a resolver, and a function that ends a lookup of a URL's name with this answer. */
+function scriptResolver(t) {
+  const names = scriptDns(t);
+  const resolver = new Resolver();
+  // The resolver's timers do not keep the process alive.
+  const anchor = setTimeout(() => {}, PATIENCE_MS);
+  t.after(() => clearTimeout(anchor));
+  const lookUp = (url, answer) => {
+    names.answer = answer;
+    return resolver.lookUp(new URL(url).hostname).wait(answer ? Infinity : 0);
+  };
+  return { names, resolver, lookUp };
+}
+
+const LIMITS = { refreshWaitMs: 1, timeoutMs: PATIENCE_MS };
+const [LISTED, OTHER_LISTED, LEARNED, LITERAL] = ["a.test", "b.test", "c.test", FIRST].map((host) => `http://${host}:1`);
+
+test("only a lookup that succeeds after the first refusal confirms a name, and only once", async (t) => {
+  const { names, resolver, lookUp } = scriptResolver(t);
+  const refuse = (url) => resolver.confirm(url, resolver.takeRefusal(url), LIMITS);
+  await lookUp(LISTED, [FIRST]);
+  names.answer = FAILURE;
+  assert.match(await refuse(LISTED), /DNS lookup failed/);
+  names.answer = undefined;
+  assert.match(await refuse(LISTED), /DNS lookup has not finished/);
+  assert.equal(await refuse(LITERAL), undefined);
+
+  names.release([FIRST]);
+  await nextTurn();
+
+  assert.equal(await refuse(LISTED), undefined);
+  assert.match(await refuse(LISTED), /DNS lookup has not finished/);
+});
+
+test("concurrent attempts keep the earlier mark", async (t) => {
+  const { names, resolver, lookUp } = scriptResolver(t);
+  const confirm = (mark) => resolver.confirm(LISTED, mark, LIMITS);
+  names.answer = FAILURE;
+  await confirm(undefined);
+  await lookUp(LISTED, [FIRST]);
+  names.answer = FAILURE;
+
+  assert.match(await confirm(undefined), /DNS lookup failed/);
+  assert.equal(await confirm(resolver.takeRefusal(LISTED)), undefined);
+});
+
+test("a call starts at a listed URL whose confirmation came too late", async (t) => {
+  const { names, resolver, lookUp } = scriptResolver(t);
+  const first = () => resolver.order([LITERAL, LEARNED, LISTED], [LISTED])[0];
+  names.answer = FAILURE;
+  for (const url of [LISTED, LEARNED]) await resolver.confirm(url, undefined, LIMITS);
+  await lookUp(LEARNED, [FIRST]);
+  assert.equal(first(), LITERAL);
+
+  await lookUp(LISTED, [FIRST]);
+  assert.equal(first(), LISTED);
+
+  resolver.takeRefusal(LISTED);
+  assert.equal(first(), LITERAL);
+});
+
+test("a call starts at a node whose name resolves if the lookup of its first node has failed", async (t) => {
+  const { resolver, lookUp } = scriptResolver(t);
+  const usable = [OTHER_LISTED, LITERAL, LEARNED, LISTED];
+  const order = () => resolver.order(usable, [LITERAL, OTHER_LISTED, LISTED]);
+  for (const url of [LISTED, LEARNED]) await lookUp(url, [FIRST]);
+  assert.deepEqual(order(), usable);
+
+  await lookUp(OTHER_LISTED, FAILURE);
+  await lookUp(OTHER_LISTED, undefined);
+  assert.deepEqual(order(), [LISTED, OTHER_LISTED, LITERAL, LEARNED]);
+
+  await lookUp(LISTED, undefined);
+  assert.equal(order()[0], LEARNED);
+
+  await lookUp(LEARNED, FAILURE);
+  assert.deepEqual(order(), usable);
 });
 
 for (const ageMs of [60_000, 60_001]) {

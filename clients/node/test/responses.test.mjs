@@ -17,6 +17,20 @@ function problem(code, outcome, retryable) {
   return { code, outcome, retryable, detail: `detail of ${code}`, hint: `hint for ${code}` };
 }
 
+const REFUSAL = [409, problem("other_cluster", "not_applied", false)];
+
+function namesOtherThan({ cluster }, { headers }) {
+  return (headers["highwater-cluster"] ?? cluster) !== cluster;
+}
+
+/** Returns a responder that gives each lease the next of `grants`, unless the lease names another cluster. */
+function granting(identity, grants) {
+  return (request) => {
+    if (request.method === "GET") return [200, identity];
+    return namesOtherThan(grants[0], request) ? REFUSAL : [201, grants.shift()];
+  };
+}
+
 /** Returns a client of a server that gives each lease the next of `responses`, and the list of those leases. */
 async function scripted(t, ...responses) {
   const requests = [];
@@ -98,7 +112,7 @@ test("a grant that contradicts an earlier one is fenced", async (t) => {
     [GRANT, GRANT, /1 was already granted/],
     [GRANT, { ...later, cluster: "b".repeat(32) }, /already uses cluster a{32}.*#fenced-refills/],
   ]) {
-    const { client } = await scripted(t, [201, earlier], [201, grant]);
+    const { client } = await scripted(t, [201, earlier], [201, grant], [201, grant]);
     await client.lease("photos");
 
     await assert.rejects(client.lease("photos"), (error) => error instanceof Fenced && message.test(error.message));
@@ -114,7 +128,10 @@ test("a fenced lease is fenced again when its key replays it", async (t) => {
     const replay = [201, duplicate, replayed];
     const responses = [[201, GRANT], [201, duplicate], replay, [201, advanced], replay, [201, advanced, replayed]];
     let identity = CLUSTER;
-    const client = inMemory(t, "node:1", ({ method }) => (method === "GET" ? [200, identity] : responses.shift()));
+    const client = inMemory(t, "node:1", (request) => {
+      if (namesOtherThan(identity, request)) return REFUSAL;
+      return request.method === "GET" ? [200, identity] : responses.shift();
+    });
     const lease = (key) => client.lease("photos", 1, { key });
     await client.lease("photos");
     identity = origin;
@@ -131,7 +148,7 @@ test("a restored cluster's grant must be above the old cluster's concurrent gran
   const advanced = { ...GRANT, ...RESTORED, first: 9, last: 9 };
   for (const earlier of [[GRANT], [GRANT, advanced]]) {
     const grants = [...earlier, { ...GRANT, ...RESTORED }];
-    const client = inMemory(t, "node:1", ({ method }) => (method === "GET" ? [200, CLUSTER] : [201, grants.shift()]));
+    const client = inMemory(t, "node:1", granting(CLUSTER, grants));
 
     const leases = grants.map(() =>
       client.lease("photos").then(
@@ -148,7 +165,7 @@ test("a restored cluster's grant must be above the old cluster's concurrent gran
 async function refilling(t, second) {
   const ten = (first, more) => ({ ...GRANT, ...RESTORED, first, last: first + 9, count: 10, ...more });
   const grants = [ten(1), ten(second.first, second), ten(21)];
-  const client = inMemory(t, "node:1", ({ method }) => (method === "GET" ? [200, RESTORED] : [201, grants.shift()]));
+  const client = inMemory(t, "node:1", granting(RESTORED, grants));
   const photos = client.sequence("photos", { rangeMin: 10, rangeMax: 10 });
   await photos.nextId();
   await photos.nextIds(9);

@@ -1,0 +1,194 @@
+// Names the client's cluster in each attempt, and decides what follows if an address leads to another cluster.
+//
+// The rules and their steps are "Other clusters" in docs/internals/clients.md. A refusal never changes the fence, the
+// buffers or the cluster check. Only the result of step 4 can.
+
+import {
+  type ApiRequest,
+  DEFAULT_REFRESH_WAIT_MS,
+  type Failure,
+  isLease,
+  type Sender,
+  sequenceOf,
+  type Success,
+} from "./attempt.js";
+import { onAbort } from "./cancel.js";
+import { now, setTimer } from "./clock.js";
+import { FENCED_HINT } from "./errors.js";
+import type { Fence } from "./fence.js";
+import { isObject, type JsonObject } from "./json.js";
+import type { Nodes } from "./nodes.js";
+import { hasHostName, hostOf, type Resolver } from "./resolver.js";
+import { isGrant } from "./results.js";
+import { LAST_ADDRESS_HINT } from "./transport.js";
+
+const STATUS_PATH = "/v1/cluster";
+const OTHER_CLUSTER_HINT = "check where the URL leads, and that the nodes of this client's cluster are running";
+
+/** The result of a status request to one address of a URL. A fake transport has no addresses. */
+interface Status {
+  readonly node: string;
+  readonly address: string | undefined;
+  readonly result: Success | Failure;
+}
+
+/** Returns whether a status shows a majority of the voters. A leader without a quorum still names itself in `leader`. */
+function hasQuorum({ members, late_members: late }: JsonObject): boolean {
+  const voters = Array.isArray(members) ? members.filter(isObject).filter(({ role }) => role !== "learner") : [];
+  const running = voters.filter(({ id, reachable }) => reachable === true || (Array.isArray(late) && late.includes(id)));
+  return 2 * running.length > voters.length;
+}
+
+/** Returns whether the result of a status request shows that `cluster` runs. `hasFailed` refers to the URL's attempts. */
+export function stillRuns(result: Success | Failure, cluster: string, hasFailed: boolean): boolean {
+  if (result.kind === "success") return result.body.cluster === cluster && hasQuorum(result.body);
+  const { kind, problem, status = 0 } = result;
+  if (problem?.code === "quota" || problem?.code === "overloaded") return true;
+  if (problem?.code === "other_cluster") return false;
+  // The URL may be a proxy that forwards only leases.
+  const isRejected = problem ? kind === "rejected" : status >= 300 && status < 500;
+  return isRejected && !hasFailed;
+}
+
+/** Returns whether the response itself shows that its node is not in `cluster`. */
+function isFromOtherCluster(request: ApiRequest, result: Success | Failure, cluster: string): boolean {
+  if (result.kind !== "success") return result.problem?.code === "other_cluster";
+  const { body } = result;
+  if (body.cluster === cluster || typeof body.cluster !== "string") return false;
+  return request.path === STATUS_PATH || (isLease(request) && isGrant(body));
+}
+
+/** A failure whose token file had a new token is not `rejected`. */
+function rejectsLatestToken(result: Success | Failure): boolean {
+  return result.kind === "rejected" && result.problem?.code === "unauthenticated";
+}
+
+/** Returns the failure of a refused attempt. It has no problem code, like a failure to connect. */
+function notSent(node: string, refusal: Success | Failure, dnsProblem?: string): Failure {
+  const code = refusal.kind === "success" ? undefined : refusal.problem?.code;
+  const isCertain = code === undefined || code === "other_cluster";
+  const cause = isCertain ? "belongs to another cluster" : `returned ${code}, and may belong to another cluster`;
+  if (dnsProblem === undefined) return { kind: "notApplied", message: `${node} ${cause}`, hint: OTHER_CLUSTER_HINT };
+  return {
+    kind: "notApplied",
+    message: `the last known address of ${node} ${cause} (${dnsProblem})`,
+    hint: LAST_ADDRESS_HINT,
+  };
+}
+
+export class OtherCluster {
+  readonly #sender: Sender;
+  readonly #nodes: Nodes;
+  readonly #fence: Fence;
+  readonly #resolver: Resolver | undefined;
+
+  constructor(sender: Sender, nodes: Nodes, fence: Fence) {
+    this.#sender = sender;
+    this.#nodes = nodes;
+    this.#fence = fence;
+    this.#resolver = sender.resolver;
+  }
+
+  /** Sends an attempt of a call, with the name of the client's cluster if it knows one. */
+  async attempt(node: string, request: ApiRequest, timeoutMs: number): Promise<Success | Failure> {
+    const until = now() + timeoutMs;
+    const cluster = this.#fence.expected;
+    const mark = this.#resolver?.takeRefusal(node);
+    const result = await this.#sender.attempt(node, request, timeoutMs, { cluster });
+    if (cluster === undefined || !this.#isRefusal(request, result, cluster)) return result;
+    result.origin?.demote();
+    result.origin?.close();
+    this.#sender.closeIdle(node);
+
+    const { refreshWaitMs = DEFAULT_REFRESH_WAIT_MS, signal } = request;
+    const dnsProblem = await this.#resolver?.confirm(node, mark, { refreshWaitMs, timeoutMs: until - now(), signal });
+    if (dnsProblem !== undefined) return notSent(node, result, dnsProblem);
+
+    const target = await this.#findTarget(node, request, this.#fence.expected ?? cluster, until - now());
+    if (!target || signal?.aborted) return notSent(node, result);
+
+    if (this.#fence.pinned === undefined) {
+      return this.#sender.attempt(node, request, until - now(), { address: target.address });
+    }
+    // The fence and the retry loop already have an error for the response of an older node.
+    if (result.kind === "success" || result.problem?.code !== "other_cluster") return result;
+    const cause = `this client is pinned to cluster ${cluster} by clusterId or HIGHWATER_CLUSTER_ID`;
+    return {
+      kind: "fenced",
+      message: `${node} must not be used: it belongs to another cluster, and ${cause}`,
+      hint: FENCED_HINT,
+    };
+  }
+
+  /** Sends a request of the cluster check, which names no cluster. Another cluster at a last address is unreachable. */
+  async check(node: string, request: ApiRequest, timeoutMs: number): Promise<Success | Failure> {
+    const cluster = this.#fence.expected;
+    const result = await this.#sender.attempt(node, request, timeoutMs);
+    const { origin } = result;
+    if (cluster === undefined || origin?.dnsProblem === undefined) return result;
+    if (!isFromOtherCluster(request, result, cluster) && !rejectsLatestToken(result)) return result;
+    // The connection stays open, so that a slow lookup can confirm its address.
+    origin.demote();
+    return notSent(node, result, origin.dnsProblem);
+  }
+
+  #isRefusal(request: ApiRequest, result: Success | Failure, cluster: string): boolean {
+    if (isFromOtherCluster(request, result, cluster)) return true;
+    if (result.kind === "success" || result.origin?.dnsProblem === undefined) return false;
+    if (result.problem?.code !== "unknown_sequence") return rejectsLatestToken(result);
+    return this.#fence.history(sequenceOf(request.path) ?? "") !== undefined;
+  }
+
+  /**
+   * Takes steps 2 and 3. Returns the address of `refusing` for step 4, or `undefined` if the client's cluster still runs
+   * or no address of that URL has responded.
+   */
+  async #findTarget(refusing: string, request: ApiRequest, cluster: string, leftMs: number): Promise<Status | undefined> {
+    if (request.signal?.aborted) return undefined;
+    const { configured, known } = this.#nodes;
+    const nodes = this.#fence.pinned === undefined && configured.includes(refusing) ? configured : known;
+    const until = now() + leftMs / 2;
+    const over = new AbortController();
+    const cancelTimer = setTimer(leftMs / 2, () => over.abort());
+    const unsubscribe = request.signal && onAbort(request.signal, () => over.abort());
+    const { refreshWaitMs = DEFAULT_REFRESH_WAIT_MS, failedNodes = [] } = request;
+    const query = {
+      method: "GET",
+      path: STATUS_PATH,
+      nodeTimeoutMs: leftMs / 4,
+      refreshWaitMs,
+      signal: over.signal,
+    } as const;
+    const runs = ({ node, result }: Status) => stillRuns(result, cluster, node === refusing || failedNodes.includes(node));
+    const queryAddress = async (node: string, address: string | undefined): Promise<Status> => {
+      const status = { node, address, result: await this.#sender.send(node, query, until - now(), { cluster, address }) };
+      if (runs(status)) over.abort();
+      return status;
+    };
+    const queryNode = async (node: string): Promise<Status[]> => {
+      const addresses = await this.#addressesOf(node, refreshWaitMs, over.signal);
+      return over.signal.aborted ? [] : Promise.all(addresses.map((address) => queryAddress(node, address)));
+    };
+    try {
+      const statuses = (await Promise.all(nodes.map(queryNode))).flat();
+      if (statuses.some(runs)) return undefined;
+      const responses = statuses.filter(({ node, result }) => node === refusing && result.status !== undefined);
+      // Another address of the URL may lead to a web server, or to a node without a quorum.
+      return responses.find(({ result }) => isFromOtherCluster(query, result, cluster)) ?? responses[0];
+    } finally {
+      over.abort();
+      cancelTimer();
+      unsubscribe?.();
+    }
+  }
+
+  async #addressesOf(node: string, refreshWaitMs: number, signal: AbortSignal): Promise<readonly (string | undefined)[]> {
+    if (!this.#resolver) return [undefined];
+    if (!hasHostName(node)) return [hostOf(node)];
+    const choice = this.#resolver.choose(hostOf(node), { refreshWaitMs, knowsCluster: true }, signal);
+    return choice.then(
+      ({ addresses }) => addresses,
+      () => [],
+    );
+  }
+}
