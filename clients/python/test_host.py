@@ -22,7 +22,7 @@ from highwater._protocol import Request, Response
 from highwater._runtime import Attempt, now, run_blocking
 from highwater._threads import ThreadScheduler
 from test_fork import in_child
-from test_highwater import PATIENCE, Case, Marks, Reply, in_threads, problem, say, trickle, wait_for_client_threads
+from test_highwater import PATIENCE, Case, Reply, problem, say, wait_for_client_threads
 
 STATUS = "/v1/cluster"
 NODE = "http://a.invalid"
@@ -98,19 +98,16 @@ class NameCase(HostCase):
         self.fault = fault
         return client
 
-    def send(self, client, seconds=PATIENCE, token=None):
+    def answer(self, client, *nodes):
+        """Gives the client a successful lookup with the addresses of these nodes, and then restores the fault."""
+        self.addresses["a.invalid"] = [node.server.server_address for node in nodes]
+        with mock.patch.object(self, "fault", lambda: None):
+            client._transport.look_up([NODE])
+            wait_for_client_threads()
+
+    def send(self, client):
         request = Request("POST", "/v1/sequences/photos/leases", {"count": 1})
-        return run_blocking(client._router.send(Attempt(NODE, request, token, now() + seconds)))
-
-    def record_probes(self, node):
-        probes = []
-
-        def record(handler, asked):
-            probes.append((handler.path, handler.headers["Host"], asked.shown))
-            handler.status(asked)
-
-        node.other_faults[STATUS].extend([record] * 20)
-        return probes
+        return run_blocking(client._router.send(Attempt(NODE, request, None, now() + PATIENCE)))
 
 
 class LastAddresses(NameCase):
@@ -127,145 +124,84 @@ class LastAddresses(NameCase):
         self.assertEqual([asyncio.run(client.lease("photos")).first for _ in range(2)], [2, 3])
         self.assertEqual(len(threads_named("highwater-lookup")), 1)
 
-    def test_probe_has_the_prefix_the_name_and_the_token(self):
-        self.server.other_faults["/ids" + STATUS] = self.server.other_faults[STATUS]
-        client = self.connect(NODE + "/ids", token="secret")
-        client.lease("photos")
-        wait_for_client_threads()
-        self.fault = self.deny
-        probes = self.record_probes(self.server)
-
-        client.lease("photos")
-
-        self.assertEqual(probes, [("/ids/v1/cluster?timeout=10ms", "a.invalid", "Bearer secret")])
-
-    @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
-    def test_burst_shares_a_probe_until_its_pass_expires(self):
+    def test_last_address_gets_no_extra_request(self):
         client = self.used_client(self.deny)
-        probes = self.record_probes(self.server)
-        self.patch(highwater._last_address, "_PASS_AGE_MAX", PATIENCE)
+        self.server.other_faults[STATUS].append(say(Reply(502, {})))
 
-        client.lease("photos")
-        in_threads(4, lambda: client.lease("photos"))
-        self.assertEqual(len(probes), 1)
+        self.assertEqual(client.lease("photos").first, 2)
+        self.assertEqual(len(self.server.other_faults[STATUS]), 1)
 
-        self.patch(highwater._last_address, "now", lambda: now() + PATIENCE)
-        self.send(client, 2 * PATIENCE)
-        self.assertEqual(len(probes), 2)
-
-    @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
-    def test_concurrent_connections_wait_for_the_probe_in_flight(self):
-        client = self.used_client(self.deny, module=highwater.aio)
-        probes = self.record_probes(self.server)
-        self.patch(highwater._last_address, "_PASS_AGE_MAX", PATIENCE)
-
-        async def burst():
-            await asyncio.gather(*(client.lease("photos") for _ in range(4)))
-
-        asyncio.run(burst())
-
-        self.assertEqual(len(probes), 1)
-
-    def test_address_of_another_cluster_gets_no_request_and_no_pooled_connection(self):
-        client = self.used_client(self.deny)
-        self.server.marks = Marks(cluster="other", epoch=2)
-
-        failure = self.send(client)
-
-        self.assertRegex(str(failure.to_error()), "not known.*belongs to the cluster other.*DNS")
-        self.assertEqual((failure.unknown, len(self.server.leases)), (False, 1))
-        self.assertEqual((client._fence.cluster(), client._transport._idle), ("c", []))
-
-    def test_only_a_rejection_that_no_node_sent_passes_without_a_cluster(self):
-        for reply, passes in (
-            (Reply(404, {}), True),
-            (Reply(200, {"status": "up"}), False),
-            (problem(404, "unknown_path"), True),
-            (Reply(200, {}), False),
-            (Reply(502, {}), False),
-            (problem(401, "unauthenticated"), False),
-        ):
-            with self.subTest(reply=reply):
-                client = self.used_client(self.deny)
-                self.server.other_faults[STATUS].append(say(reply))
-
-                self.assertEqual(isinstance(self.send(client), Response), passes)
-
-    def test_probe_reloads_a_rejected_token_unless_its_attempt_has_none(self):
-        path = self.file("old")
-        client = self.used_client(self.deny, token_file=str(path))
-        path.write_text("new")
-        self.server.other_faults[STATUS].extend([say(problem(401, "unauthenticated"))] * 2)
-        probes = self.record_probes(self.server)
-
-        self.assertNotIsInstance(self.send(client), Response)
-        self.assertIsInstance(self.send(client, token="old"), Response)
-        self.assertEqual([token for *_, token in probes], ["Bearer new"])
-
-    def test_frozen_and_foreign_addresses_do_not_hide_a_good_one(self):
-        frozen = self.node()
-        foreign = self.node()
-        frozen.other_faults[STATUS].extend([trickle] * 2)
-        foreign.marks = Marks(cluster="other")
-        for module in (highwater, highwater.aio):
-            self.addresses["a.invalid"] = [self.server.server.server_address]
-            client = self.used_client(lambda: None, module=module)
-            self.addresses["a.invalid"][:0] = [frozen.server.server_address, foreign.server.server_address]
-            client._transport.look_up([NODE])
-            wait_for_client_threads()
-            self.fault = self.deny
-
-            finish(client.lease("photos"))
-
-        self.assertEqual((frozen.leases, foreign.leases), ([], []))
-
-    def test_slow_answer_is_fresh_for_60_seconds_after_a_probe_finds_another_cluster_or_a_rejected_token(self):
-        def passes(client, age, reply):
-            self.server.other_faults[STATUS].clear()
-            self.server.other_faults[STATUS].append(say(reply))
-            with mock.patch.object(highwater._resolver, "now", lambda: arrived(client) + age):
-                return isinstance(self.send(client), Response)
-
-        def arrived(client):
-            return client._transport._resolver._names[NODE].last.arrived
-
-        def answer_late():
-            self.released.set()
-            wait_for_client_threads()
-            self.released.clear()
-
-        for reply, is_dispute in (
-            (Reply(200, {"cluster": "restored"}), True),
-            (problem(401, "unauthenticated"), True),
-            (Reply(200, {"status": "up"}), False),
-            (Reply(502, {}), False),
-        ):
-            with self.subTest(reply=reply):
-                self.patch(highwater._last_address, "_PASS_AGE_MAX", 0.0)
-                client = self.used_client(self.hang)
-                try:
-                    self.assertEqual([passes(client, 0, reply) for _ in range(2)], [False, False])
-                    answer_late()
-                    self.assertEqual([passes(client, age, reply) for age in (59, 61)], [is_dispute, False])
-
-                    self.assertTrue(passes(client, 61, Reply(200, {"cluster": "c"})))
-                    answer_late()
-                    self.assertFalse(passes(client, 59, reply))
-                finally:
-                    answer_late()
-
-    def test_client_without_a_cluster_uses_addresses_for_60_seconds_without_a_probe(self):
+    def test_client_without_a_cluster_uses_addresses_for_60_seconds(self):
         client = self.connect()
         self.send(client)
         self.fault = self.deny
-        probes = self.record_probes(self.server)
 
         self.assertIsInstance(self.send(client), Response)
         self.patch(highwater._resolver, "now", lambda: now() + 61)
         self.assertRegex(str(self.send(client).to_error()), "cannot connect.*not known.*DNS")
         client._fence.bind(NODE, 1, "c")
-        self.assertEqual(probes, [])
         self.assertIsInstance(self.send(client), Response)
+
+    def test_later_answer_ends_only_the_idle_connections_to_last_addresses_that_it_lacks(self):
+        self.patch(highwater, "IDLE_SECONDS_MAX", PATIENCE)
+        for is_last, is_kept, is_reused in ((True, False, False), (True, True, True), (False, False, True)):
+            with self.subTest(is_last=is_last, is_kept=is_kept):
+                first, second = self.node(), self.node()
+                self.addresses["a.invalid"] = [first.server.server_address]
+                client = self.used_client(self.deny if is_last else lambda: None)
+                client.close()
+                client.lease("photos")
+                self.answer(client, second, *([first] if is_kept else []))
+
+                client.lease("photos")
+
+                self.assertEqual(len(second.leases), 0 if is_reused else 1)
+
+    @mock.patch.object(highwater, "CONNECT_TIMEOUT_MAX", PATIENCE)
+    def test_later_answer_ends_the_wait_for_a_silent_last_address(self):
+        moved = self.node()
+        for module in (highwater, highwater.aio):
+            self.addresses["a.invalid"] = [self.server.server.server_address]
+            client = self.used_client(self.hang, module=module)
+            self.addresses["a.invalid"] = [moved.server.server_address]
+            real_connect = client._scheduler.connect
+            timeouts = []
+
+            async def connect(ip, port, timeout, client=client, real_connect=real_connect, timeouts=timeouts):
+                if (ip, port) != moved.server.server_address:
+                    self.released.set()
+                    await client._scheduler.sleep(timeout)
+                    timeouts.append(port)
+                    raise TimeoutError
+                return await real_connect(ip, port, timeout)
+
+            client._scheduler.connect = connect
+            sending = client._router.send(Attempt(NODE, Request("GET", STATUS), None, now() + PATIENCE / 4))
+            result = run_blocking(sending) if module is highwater else asyncio.run(sending)
+            self.released.clear()
+
+            self.assertEqual((result.status, timeouts), (200, []))
+
+    def test_call_starts_at_a_name_that_resolves_if_the_first_lookup_has_failed(self):
+        literal = f"http://{self.server.address}"
+        learned, other = "http://b.invalid", "http://c.invalid"
+        client = self.connect(literal, NODE)
+        router = client._router
+        router.nodes = [learned, other, literal, NODE]
+
+        def first_after_lookups(*hosts):
+            self.addresses = {host: [self.server.server.server_address] for host in hosts}
+            client._transport.look_up(router.nodes)
+            wait_for_client_threads()
+            return router.nodes_for_call()[0]
+
+        self.assertEqual(first_after_lookups("a.invalid", "b.invalid", "c.invalid"), learned)
+        self.assertEqual(first_after_lookups(), learned)
+        self.assertEqual(first_after_lookups("c.invalid"), other)
+        self.assertEqual(first_after_lookups("a.invalid", "c.invalid"), NODE)
+        self.fault = self.hang
+        client._transport.look_up([NODE])
+        self.assertEqual(router.nodes_for_call()[0], other)
 
     def test_attempt_that_is_given_up_during_its_lookup_names_dns(self):
         self.fault = self.hang

@@ -20,8 +20,8 @@ from ._discovery import Discovery
 from ._fence import Fence
 from ._fork import ForkDetector
 from ._http import HttpTransport
-from ._last_address import AddressCheck
 from ._max_age import ExpiringSupply, parse_max_age
+from ._other_cluster import OtherClusterGuard
 from ._protocol import Failure, Refill, Request, Response, parse_grant, sequence_path
 from ._reserve_setting import client_reserve, handle_reserve, parse_reserve
 from ._resolver import Resolver
@@ -100,14 +100,13 @@ class BaseClient(Generic[Handle]):
             trust.load()  # reports an unusable file now
         self._scheduler = self._scheduler_type()
         resolver = Resolver(self._scheduler, self._fence, lambda: self._router.nodes)
-        address_check = AddressCheck(self._scheduler, self._fence, credentials)
-        transport = HttpTransport(self._scheduler, trust, resolver, address_check)
+        transport = HttpTransport(self._scheduler, trust, resolver)
         self._fork = ForkDetector()
         self._slots = Slots()
-        self._router: Router = Router(listed, credentials, transport, self._scheduler, self._fence, self._fork)
+        self._router: Router = Router(listed, credentials, transport, resolver, self._scheduler, self._fence, self._fork)
         self._discovery = Discovery(
-            listed,
             self._router,
+            OtherClusterGuard(self._router, resolver, self._fence),
             self._scheduler,
             self._fence,
             self._fork,

@@ -14,6 +14,7 @@ from ._fence import Fence
 from ._fork import ForkDetector
 from ._hedging import run_call
 from ._log import flush_deferred, log
+from ._other_cluster import OtherClusterGuard
 from ._probe import POLL_SECONDS, Probe
 from ._protocol import STATUS_PATH, Failure, Request, Response, Result, explain
 from ._router import Router
@@ -72,8 +73,8 @@ class Discovery:
 
     def __init__(
         self,
-        listed: list[str],
         router: Router,
+        guard: OtherClusterGuard,
         scheduler: Scheduler,
         fence: Fence,
         fork: ForkDetector,
@@ -81,12 +82,13 @@ class Discovery:
         drop_buffers: Callable[[], object],
     ) -> None:
         self._router = router
+        self._guard = guard
         self._scheduler = scheduler
         self._fence = fence
         self._fork = fork
         self._call_seconds = call_seconds  # returns the client's deadline, which the application may change
         self._drop_buffers = drop_buffers
-        self.listed = listed
+        self.listed = router.listed
         self.is_checked = False  # whether the node list has passed its check
         self._is_confirmed = False  # whether enough nodes responded to make that result final
         self._mismatch: dict[str, tuple[int, str]] = {}  # each node's cluster, if the last check found several
@@ -108,7 +110,7 @@ class Discovery:
         """Sends a request to checked nodes, and then refreshes the node list if that is due."""
         await self.prepare_call(deadline)
         try:
-            response = await run_call(self._router, request, deadline, failures)
+            response = await run_call(self._router, self._guard.send, request, deadline, failures)
         except MAY_PASS:
             if self._router.skipped:  # a skipped node may be the only one that can serve now
                 self._refresh_if_due()
@@ -270,7 +272,10 @@ class Discovery:
             if probe is not None and probe.task.can_be_awaited() and not probe.task.is_over:
                 return probe
             connect_timeout_max = self._call_seconds() / 4
-            probe = Probe(self._router, self._scheduler, node, deadline, connect_timeout_max, lambda: bool(self._surveys))
+            send = self._guard.send_check
+            probe = Probe(
+                self._router, send, self._scheduler, node, deadline, connect_timeout_max, lambda: bool(self._surveys)
+            )
             self._probes[node] = probe
         try:
             probe.task.start("highwater-probe")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import threading
 from collections import OrderedDict
 from collections.abc import Container
@@ -11,6 +10,7 @@ from typing import NamedTuple
 
 from . import Fenced, Grant
 from ._constants import FENCED_HINT
+from ._protocol import CLUSTER_ID
 
 # The fence forgets the least recently leased sequences beyond this number, except those with an open handle.
 _SEQUENCES_MAX = 100_000
@@ -56,7 +56,7 @@ class Fence:
         self._setting = "HIGHWATER_CLUSTER_ID" if cluster_id is None else "cluster_id"
         if cluster_id is None:
             cluster_id = os.environ.get("HIGHWATER_CLUSTER_ID") or None
-        if cluster_id is not None and not re.fullmatch(r"[0-9a-fA-F]{32}", cluster_id):
+        if cluster_id is not None and not CLUSTER_ID.fullmatch(cluster_id):
             rule = f"set {self._setting} to the 32 hex digits from `highwater cluster status`"
             raise ValueError(f"{cluster_id!r} is not a cluster id: {rule}")
         self.lock = threading.Lock()
@@ -94,6 +94,11 @@ class Fence:
         if epoch == seen_epoch and cluster != seen_cluster:
             return f"this client already uses cluster {seen_cluster}, not {cluster}"
         return None
+
+    def pin_error(self, node: str) -> Fenced:
+        """Returns the error for a node that has refused the pinned cluster without naming its own."""
+        reason = f"this client is pinned to the cluster {self.pinned} by {self._setting}, and the node is in another"
+        return Fenced(f"{node} must not be used: {reason}; {FENCED_HINT}")
 
     def bind(self, node: str, epoch: int, cluster: str) -> None:
         """Binds the client to the cluster that `node` reported, or raises `Fenced`."""

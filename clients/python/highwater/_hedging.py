@@ -9,6 +9,9 @@ from __future__ import annotations
 import logging
 import math
 from collections import Counter
+from collections.abc import Callable, Collection, Coroutine
+from functools import partial
+from typing import Any
 
 from . import UnknownOutcome
 from ._log import log
@@ -19,11 +22,13 @@ from ._timing import Deadline, backoff, give_up_time, jitter
 
 _UNTRIED = 0.0
 
+#: Sends an attempt. Its second argument has the nodes at which the call has already failed.
+Send = Callable[[Attempt, Collection[str]], Coroutine[Any, Any, Result]]
 
-async def run_call(router: Router, request: Request, deadline: Deadline, failures: list[Failure]) -> Response:
+
+async def run_call(router: Router, send: Send, request: Request, deadline: Deadline, failures: list[Failure]) -> Response:
     """Returns the response or raises the call's error. It appends each attempt that does not succeed to `failures`."""
-    nodes = [node for node in router.nodes if node not in router.skipped] or router.nodes
-    call = HedgedCall(router, request, nodes, deadline, failures)
+    call = HedgedCall(router, send, request, router.nodes_for_call(), deadline, failures)
     result = await call.run()
     if isinstance(result, Response):
         router.prefer(call.winner)
@@ -32,7 +37,7 @@ async def run_call(router: Router, request: Request, deadline: Deadline, failure
         text = f"the request may have been applied: {result.text}; {request.retry_hint}"
         raise UnknownOutcome(text, result.problem)
     if result.final:
-        raise router.rejection(result.problem, request.path)
+        raise router.rejection(result.problem, request.sequence)
     raise result.to_error()
 
 
@@ -40,9 +45,10 @@ class HedgedCall:
     """One request, and its attempts at `nodes`. It appends each attempt that does not succeed to `failures`."""
 
     def __init__(
-        self, router: Router, request: Request, nodes: list[str], deadline: Deadline, failures: list[Failure]
+        self, router: Router, send: Send, request: Request, nodes: list[str], deadline: Deadline, failures: list[Failure]
     ) -> None:
         self._router = router
+        self._send = send
         self._request = request
         self._deadline = deadline
         self._failures = failures
@@ -129,7 +135,7 @@ class HedgedCall:
         self._in_flight.append(attempt)
         self._not_before[node] = attempt.start
         self._retry_slot = None
-        self._race.start(attempt, lambda: self._router.send(attempt))
+        self._race.start(attempt, partial(self._send, attempt, tuple(self._backoffs)))
 
     async def _record(self, attempt: Attempt, result: Result) -> Result | None:
         """Returns the result if it ends the call immediately."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import io
+import math
 import os
 import re
 import socket
@@ -16,14 +17,15 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from email.message import Message
+from functools import partial
 
 from . import _constants
 from ._addresses import Endpoint
 from ._credentials import TrustStore
-from ._last_address import AddressCheck
-from ._protocol import Failure, Result, parse_response, response_lost
+from ._jobs import POLL_PAUSE_MAX
+from ._protocol import CLUSTER_ID, Failure, Result, parse_response, response_lost
 from ._resolver import Resolver
-from ._runtime import Address, Attempt, Scheduler, T, now, seconds_until
+from ._runtime import Address, Attempt, Resolution, Scheduler, T, Work, now, seconds_until
 
 _STATUS_LINE = re.compile(rb"HTTP/1\.([01]) ([1-9]\d\d)\b")
 
@@ -31,36 +33,68 @@ _STATUS_LINE = re.compile(rb"HTTP/1\.([01]) ([1-9]\d\d)\b")
 class HttpTransport:
     """Pools connections. Each change to the pool is atomic, so it needs no lock."""
 
-    def __init__(self, scheduler: Scheduler, trust: TrustStore, resolver: Resolver, address_check: AddressCheck) -> None:
+    def __init__(self, scheduler: Scheduler, trust: TrustStore, resolver: Resolver) -> None:
         self._scheduler = scheduler
         self._trust = trust
         self._resolver = resolver
-        self._address_check = address_check
         self._failed: deque[Address] = deque(maxlen=_constants.NODES_MAX)  # the latest failure comes last
         self._idle: list[Connection] = []
         self._in_use: set[Connection] = set()
 
     async def send(self, attempt: Attempt) -> Result:
-        return await self._send(attempt, self._scheduler.socket_owner(), None)
-
-    async def _probe(self, attempt: Attempt, address: Address) -> Result:
-        """Sends the attempt to an unverified address, on a connection that never enters the pool."""
-        return await self._send(attempt, None, [address])
-
-    async def _send(self, attempt: Attempt, owner: object, addresses: list[Address] | None) -> Result:
-        node = attempt.node
+        found = attempt.destination
+        owner = self._scheduler.socket_owner() if found is None else None
         pid = os.getpid()
         pool = self._idle
-        connection = None if owner is None else _take_idle(pool, node, owner)
+        exchange = partial(self._exchange, attempt, pid, pool, owner)
+        connection = None if owner is None else _take_idle(pool, attempt.node, owner)
+        if connection is not None:
+            return await exchange(connection.resolution, connection)
+        try:
+            found = found or await self._resolver.resolve(attempt)
+        except OSError as error:
+            return attempt.not_connected(error)
+        if found.dns_error is None:
+            return await exchange(found)
+        result = await self._unless_outdated(attempt, found, partial(exchange, found))
+        if result is not None:
+            return result
+        attempt.dns_error = None
+        return await exchange(Resolution(found.later_answer()))
+
+    async def _unless_outdated(self, attempt: Attempt, last: Resolution, exchange: Work[Result]) -> Result | None:
+        """Runs an exchange with last addresses. Returns None if a later answer replaces them while it connects."""
+        race = self._scheduler.create_race()
+        try:
+            race.start(attempt, exchange)
+            while True:
+                ended = await race.wait(math.inf if attempt.was_sent else now() + POLL_PAUSE_MAX)
+                if ended is not None:
+                    return ended[1]
+                if not attempt.was_sent and last.is_outdated(attempt.address):
+                    return None
+        finally:
+            await race.close()
+
+    async def _exchange(
+        self,
+        attempt: Attempt,
+        pid: int,
+        pool: list[Connection],
+        owner: object,
+        found: Resolution,
+        connection: Connection | None = None,
+    ) -> Result:
+        """Sends the request on an idle connection or a new one. `pid` and `pool` are those at the attempt's start."""
+        node = attempt.node
         is_reusable = False
         try:
             is_new = connection is None
             context = None
             if connection is None:
-                addresses = addresses or await self._resolver.resolve(attempt, self._verify)
                 if Endpoint.of(node).uses_tls:
                     context = await self._trust.context(self._scheduler, attempt.until)
-                connection = await self._connect(attempt, owner, addresses)
+                connection = await self._connect(attempt, owner, found)
             if pid != os.getpid():  # a green thread survives a fork
                 return Failure(f"the process forked while it connected to {node}", False, hint="retry the call")
             self._in_use.add(connection)
@@ -71,6 +105,7 @@ class HttpTransport:
                     raise TimeoutError("timed out")
             attempt.was_sent = True
             result, is_reusable = await connection.exchange(attempt)
+            attempt.dns_error = found.dns_error_at(attempt.address)
             return result
         except (OSError, EOFError, ValueError, http.client.HTTPException) as error:
             if connection is not None:
@@ -81,6 +116,7 @@ class HttpTransport:
                     self.avoid(attempt)
                 return failure
             if isinstance(error, OSError):
+                attempt.dns_error = found.dns_error_at(attempt.address)
                 return attempt.not_connected(error)
             raise
         finally:
@@ -105,26 +141,29 @@ class HttpTransport:
                     pool.remove(connection)
                     connection.close()
 
+    def abandon(self, attempt: Attempt) -> None:
+        self.avoid(attempt)
+        for connection in self._idle.copy():
+            if connection.node == attempt.node:
+                connection.expires = 0.0  # the next request closes it, because this thread may not own its socket
+
     def look_up(self, nodes: Sequence[str]) -> None:
         self._resolver.look_up(nodes)
-
-    async def _verify(self, attempt: Attempt, last: list[Address], on_dispute: Callable[[], None]) -> Address:
-        return await self._address_check.choose(attempt, self._failed_last(last), self._probe, on_dispute)
 
     def _failed_last(self, addresses: list[Address]) -> list[Address]:
         ranks = {address: rank for rank, address in enumerate(self._failed.copy())}
         return sorted(addresses, key=lambda address: ranks.get(address, -1))
 
-    async def _connect(self, attempt: Attempt, owner: object, found: list[Address]) -> Connection:
+    async def _connect(self, attempt: Attempt, owner: object, found: Resolution) -> Connection:
         """Tries the node's addresses in turn, and those that have failed last."""
-        addresses = self._failed_last(found)
+        addresses = self._failed_last(found.addresses)
         failure = OSError("the host name has no address")
         for address in addresses:
             attempt.address = address
             timeout = seconds_until(attempt.until) / (1 if address == addresses[-1] else 2)
             try:
                 sock = await self._scheduler.connect(*address, min(_connect_timeout(attempt), timeout))
-                return Connection(self._scheduler, sock, attempt.node, address, owner)
+                return Connection(self._scheduler, sock, attempt.node, found, address, owner)
             except OSError as error:
                 self._failed.append(address)
                 failure = error
@@ -167,8 +206,11 @@ def _trim(pool: list[Connection], size: int) -> None:
 class Connection:
     """A non-blocking socket to one node. TLS works on memory buffers, so it is the same for every kind of socket."""
 
-    def __init__(self, scheduler: Scheduler, sock: socket.socket, node: str, address: Address, owner: object) -> None:
+    def __init__(
+        self, scheduler: Scheduler, sock: socket.socket, node: str, resolution: Resolution, address: Address, owner: object
+    ) -> None:
         self.node = node
+        self.resolution = resolution  # from which it took its address
         self.address = address
         self.owner = owner
         self.expires = 0.0  # while it is idle
@@ -185,8 +227,8 @@ class Connection:
         self._sock.close()
 
     def is_usable(self) -> bool:
-        """Whether the idle connection is recent, and the node has neither closed it nor sent anything."""
-        if now() >= self.expires:
+        """Whether the idle connection and its address are recent, and the node has neither closed it nor sent anything."""
+        if now() >= self.expires or self.resolution.is_outdated(self.address):
             return False
         try:
             self._sock.recv(1)
@@ -299,6 +341,8 @@ def _encode(endpoint: Endpoint, attempt: Attempt) -> bytes:
         "Accept-Encoding": "identity",
         "Content-Length": str(len(content)) if content else None,
         "Idempotency-Key": request.key,
+        # The id may come from a response, which must not be able to add headers.
+        "Highwater-Cluster": attempt.cluster if CLUSTER_ID.fullmatch(str(attempt.cluster)) else None,
         "Highwater-Optional": "true" if request.refill and not request.refill.waits_for_quota else None,
         # With either value, the node drops the request if the connection closes.
         "Highwater-Hedged": "true" if attempt.is_hedge else "false",

@@ -16,15 +16,15 @@ from ._fork import is_uwsgi_master
 from ._runtime import Scheduler, T, background, green_threads, must_bypass_patch, now, unpatched
 
 # A poll pauses for 25% of the time that it has waited, within these bounds.
-_PAUSE_MIN = 0.0005
-_PAUSE_MAX = 0.02
+_POLL_PAUSE_MIN = 0.0005
+POLL_PAUSE_MAX = 0.02
 
 
 async def poll(scheduler: Scheduler, condition: Callable[[], bool], until: float) -> None:
     """Waits until the condition holds, or until that time. The call's other attempts continue meanwhile."""
     began = now()
     while not condition() and (moment := now()) < until:
-        await scheduler.sleep(min(max((moment - began) / 4, _PAUSE_MIN), _PAUSE_MAX, until - moment))
+        await scheduler.sleep(min(max((moment - began) / 4, _POLL_PAUSE_MIN), POLL_PAUSE_MAX, until - moment))
 
 
 class Run(Generic[T]):
@@ -91,6 +91,10 @@ class Job(Generic[T]):
             self._execute(run)
             run.is_over = True
         return run
+
+    def is_running(self) -> bool:
+        """Whether a thread of this process has a run in flight."""
+        return any(pid == os.getpid() for pid, _ in self._runs.copy())
 
     def _is_green(self) -> bool:
         return False

@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable
 
 from . import _constants
-from ._hedging import HedgedCall
+from ._hedging import HedgedCall, Send
 from ._protocol import STATUS_PATH, Failure, Request, Result, explain, timed_out
 from ._router import Router
 from ._runtime import Attempt, Interrupted, Scheduler, now
@@ -24,6 +24,7 @@ class Probe(HedgedCall):
     def __init__(
         self,
         router: Router,
+        send: Send,
         scheduler: Scheduler,
         node: str,
         deadline: Deadline,
@@ -32,7 +33,7 @@ class Probe(HedgedCall):
     ) -> None:
         request = Request("GET", STATUS_PATH, node_timeout_max=_constants.CHECK_SURVEY_MAX)
         request = request._replace(connect_timeout_max=connect_timeout_max)
-        super().__init__(router, request, [node], deadline, [])
+        super().__init__(router, send, request, [node], deadline, [])
         self._node = node
         self._is_needed = is_needed
         self.task = scheduler.create_task(self.run)

@@ -15,6 +15,8 @@ from . import Grant, Unavailable, _constants
 
 STATUS_PATH = "/v1/cluster"
 TIMEOUT_HINT = "check the node's load and the network path to it, or raise the deadline"
+DNS_HINT = "check this machine's DNS servers, and then that the node is running"
+CLUSTER_ID = re.compile(r"[0-9a-fA-F]{32}")
 # Releases 0.1.0 and 0.2.0 report the limit of a `quota` error only in its text.
 _QUOTA_SIZE = re.compile(r"at most (\d+)")
 _QUOTA_RATE = re.compile(r"(\d+) (?:values|ids) (?:a|per) second")
@@ -41,6 +43,15 @@ class Request(NamedTuple):
     node_timeout_max: float = float("inf")
     connect_timeout_max: float = float("inf")
     is_local: bool = False  # whether the node may serve this read from its own state, which may be stale
+
+    @property
+    def is_lease(self) -> bool:
+        return self.method == "POST" and self.path.endswith("/leases")
+
+    @property
+    def sequence(self) -> str | None:
+        """The name of the sequence that the request concerns."""
+        return self.path.split("/")[3] if self.path.startswith("/v1/sequences/") else None
 
     def target(self, timeout: float) -> str:
         """Returns the path and query. The node gets less than `timeout`, so that its error response arrives in time."""
@@ -81,6 +92,10 @@ class Failure(NamedTuple):
     @property
     def is_unauthenticated(self) -> bool:
         return self.problem.get("code") == "unauthenticated"
+
+    @property
+    def is_other_cluster(self) -> bool:
+        return self.problem.get("code") == "other_cluster"
 
     def to_error(self) -> Unavailable:
         hint = self.hint or self.problem.get("hint") or "check that a majority of the nodes is running"
@@ -191,8 +206,7 @@ def last_address_failed(node: str, dns_error: Exception, error: OSError) -> Fail
     """Describes a failure at the addresses of an earlier lookup, which may be outdated."""
     reason = str(error) or type(error).__name__
     text = f"cannot resolve {node} ({dns_error}) or use its last address ({reason})"
-    hint = "check this machine's DNS servers, and then that the node is running"
-    return connect_failed(node, error)._replace(text=text, hint=hint)
+    return connect_failed(node, error)._replace(text=text, hint=DNS_HINT)
 
 
 def _connect_hint(error: OSError) -> str:

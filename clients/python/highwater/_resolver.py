@@ -8,30 +8,24 @@ from __future__ import annotations
 import _socket
 import ipaddress
 import socket
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
 from ._addresses import Endpoint
 from ._fence import Fence
-from ._jobs import CooperativeJob
-from ._runtime import Address, Attempt, Scheduler, must_bypass_patch, now, seconds_until
+from ._jobs import CooperativeJob, Run
+from ._runtime import Address, Attempt, Instant, Resolution, Scheduler, instant, must_bypass_patch, now, seconds_until
 from ._timing import Deadline
 
-# A client that knows no cluster cannot probe, so it uses last addresses only up to this age in seconds.
+# A client that knows no cluster has none to name, so it uses last addresses only up to this age in seconds.
 _UNVERIFIED_AGE_MAX = 60.0
-# An answer that follows a dispute counts as fresh for this many seconds, which outlasts a pause between calls.
-_CONFIRMED_AGE_MAX = 60.0
-
-#: Returns one of the last addresses that the attempt may use, or raises `OSError`. It calls its third argument if a
-#: probe disputes an address.
-Verify = Callable[[Attempt, list[Address], Callable[[], None]], Awaitable[Address]]
 
 
 class _Answer(NamedTuple):
     addresses: list[Address]
-    arrived: float
+    arrived: Instant
 
 
 class _Name:
@@ -41,31 +35,34 @@ class _Name:
         self._endpoint = Endpoint.of(node)
         self.lookup = CooperativeJob("highwater-lookup", self._look_up)
         self.last: _Answer | None = None
-        self.disputed_since: float | None = None  # the start of the first probe of the current dispute
+        self.has_failed = False  # whether the latest lookup that has ended was a failure
 
-    def dispute(self, probe_started: float) -> None:
-        """Records that a probe has found another cluster, or a node that rejects the token."""
-        if self.disputed_since is None:
-            self.disputed_since = probe_started
-
-    def confirmed(self) -> _Answer | None:
-        """Returns a recent answer that followed a dispute. It lets slow lookups lead to a restored cluster."""
+    def answer_after(self, time: Instant) -> list[Address]:
+        """Returns the addresses of the latest answer if it arrived after that time, or else an empty list."""
         last = self.last
-        since = self.disputed_since
-        if last is None or since is None or last.arrived <= since:
-            return None
-        return last if now() - last.arrived <= _CONFIRMED_AGE_MAX else None
+        return last.addresses if last is not None and last.arrived > time else []
+
+    def resolves(self) -> bool:
+        """Whether the latest lookup has ended with success."""
+        return self.last is not None and not self.has_failed and not self.lookup.is_running()
 
     def _look_up(self) -> _Answer:
+        try:
+            self.last = answer = _Answer(self._query(), instant())
+        except Exception:
+            self.has_failed = True
+            raise
+        self.has_failed = False
+        return answer
+
+    def _query(self) -> list[Address]:
         # gevent and eventlet do not patch the C module.
         getaddrinfo = _socket.getaddrinfo if must_bypass_patch() else socket.getaddrinfo
         found: Sequence[Any] = getaddrinfo(self._endpoint.host, self._endpoint.port, 0, socket.SOCK_STREAM)
         if not found:
             raise socket.gaierror(socket.EAI_NONAME, "the host name has no address")
         # A link-local IPv6 address needs its scope id.
-        addresses = [(f"{ip}%{ipv6[1]}" if any(ipv6[1:]) else ip, port) for *_, (ip, port, *ipv6) in found]
-        self.last = answer = _Answer(addresses, now())
-        return answer
+        return [(f"{ip}%{ipv6[1]}" if any(ipv6[1:]) else ip, port) for *_, (ip, port, *ipv6) in found]
 
 
 class Resolver:
@@ -76,44 +73,77 @@ class Resolver:
         self._fence = fence
         self._nodes = nodes
         self._names: dict[str, _Name] = {}
+        self._refusals: dict[str, Instant] = {}  # the time of each URL's first refusal that DNS has not confirmed
 
     def look_up(self, nodes: Sequence[str]) -> None:
         for node in nodes:
             if not _is_numeric(node):
                 self._name(node).lookup.start()
 
-    async def resolve(self, attempt: Attempt, verify: Verify) -> list[Address]:
+    async def resolve(self, attempt: Attempt) -> Resolution:
         """Returns the addresses that the attempt may use, or raises `OSError`."""
         if _is_numeric(attempt.node):
-            return [Endpoint.of(attempt.node)[:2]]
+            return Resolution([Endpoint.of(attempt.node)[:2]])
         name = self._name(attempt.node)
-        lookup = name.lookup.start_or_run()
-        attempt.dns_error = socket.gaierror(socket.EAI_AGAIN, "the DNS lookup timed out")
-        await lookup.wait(self._scheduler, lookup.started + Deadline(attempt.until).refresh_wait)
+        attempt.dns_error = timeout = _timeout()
+        lookup = await self._refresh(name, attempt.until)
         if self._usable_last(name) is None:
             await lookup.wait(self._scheduler, now() + seconds_until(attempt.until) * 0.9)  # leaves time for the request
 
         if lookup.value is not None:
-            name.disputed_since = None
-        fresh = lookup.value or name.confirmed()
-        if fresh is not None:
             attempt.dns_error = None
-            return fresh.addresses
-        attempt.dns_error = lookup.error or attempt.dns_error
+            return Resolution(lookup.value.addresses)
+        attempt.dns_error = error = lookup.error or timeout
         last = self._usable_last(name)
         if last is None:
-            raise attempt.dns_error
-        if self._fence.cluster() is None:
-            return last.addresses
-        passed = await verify(attempt, last.addresses, partial(name.dispute, now()))
-        name.disputed_since = None
-        return [passed]
+            raise error
+        return Resolution(last.addresses, error, partial(name.answer_after, last.arrived))
+
+    def take_refusal(self, node: str) -> Instant | None:
+        """Returns and forgets when the URL's unconfirmed refusals began. Only another refusal restores that time."""
+        return self._refusals.pop(node, None)
+
+    async def confirm(self, refused: Attempt, since: Instant | None) -> Exception | None:
+        """Returns None if a lookup has succeeded since the URL's refusals began, and otherwise the reason."""
+        node = refused.node
+        if _is_numeric(node):
+            return None
+        name = self._name(node)
+        since = since or instant()
+        self._refusals[node] = min(since, self._refusals.get(node, since))
+        if not name.answer_after(since):
+            lookup = await self._refresh(name, refused.until)
+            if not name.answer_after(since):
+                return lookup.error or _timeout()
+        self._refusals.pop(node, None)
+        return None
+
+    def first_node(self, nodes: list[str], listed: list[str]) -> str:
+        """Returns the node at which a call starts. That is the first of `nodes`, unless DNS points to another."""
+        if self._refusals:
+            for node in listed:
+                since = self._refusals.get(node)
+                if since is not None and node in nodes and self._name(node).answer_after(since):
+                    return node
+        name = self._names.get(nodes[0])
+        if name is not None and name.has_failed:
+            for node in listed + nodes:
+                name = self._names.get(node)
+                if name is not None and node in nodes and name.resolves():
+                    return node
+        return nodes[0]
+
+    async def _refresh(self, name: _Name, until: float) -> Run[_Answer]:
+        """Starts a lookup unless one is in flight, and gives it the refresh wait of an attempt that ends at `until`."""
+        lookup = name.lookup.start_or_run()
+        await lookup.wait(self._scheduler, lookup.started + Deadline(until).refresh_wait)
+        return lookup
 
     def _usable_last(self, name: _Name) -> _Answer | None:
         last = name.last
         if last is None or self._fence.cluster() is not None:
             return last
-        return last if now() - last.arrived <= _UNVERIFIED_AGE_MAX else None
+        return last if now() - last.arrived[0] <= _UNVERIFIED_AGE_MAX else None
 
     def _name(self, node: str) -> _Name:
         name = self._names.get(node)
@@ -122,7 +152,12 @@ class Resolver:
         # Only a new name needs more memory, so this is the time to forget former members.
         for former in self._names.copy().keys() - self._nodes():
             self._names.pop(former, None)
+            self._refusals.pop(former, None)
         return self._names.setdefault(node, _Name(node))
+
+
+def _timeout() -> OSError:
+    return socket.gaierror(socket.EAI_AGAIN, "the DNS lookup timed out")
 
 
 def _is_numeric(node: str) -> bool:

@@ -10,6 +10,7 @@ from ._credentials import Token
 from ._fence import Fence
 from ._fork import ForkDetector
 from ._protocol import Result
+from ._resolver import Resolver
 from ._runtime import Attempt, Race, Scheduler, Transport, now
 
 
@@ -17,16 +18,31 @@ class Router:
     """A client's node order, token and retry budget. The lock of `fork` guards the changes."""
 
     def __init__(
-        self, nodes: list[str], token: Token, transport: Transport, scheduler: Scheduler, fence: Fence, fork: ForkDetector
+        self,
+        listed: list[str],
+        token: Token,
+        transport: Transport,
+        resolver: Resolver,
+        scheduler: Scheduler,
+        fence: Fence,
+        fork: ForkDetector,
     ) -> None:
-        self.nodes = nodes  # in the order in which the next call tries them
+        self.listed = listed
+        self.nodes = listed  # also the learned members, in the order of preference
         self.skipped: set[str] = set()  # listed nodes that are not in the pinned cluster, or whose restore is waiting
         self.token = token
         self.transport = transport
+        self._resolver = resolver
         self._scheduler = scheduler
         self._fence = fence
         self._fork = fork
         self._retry_slot = 0.0
+
+    def nodes_for_call(self) -> list[str]:
+        """Returns the nodes in the order in which a new call tries them."""
+        nodes = [node for node in self.nodes if node not in self.skipped] or self.nodes
+        first = self._resolver.first_node(nodes, self.listed)
+        return nodes if first == nodes[0] else sorted(nodes, key=lambda node: node != first)
 
     def create_race(self) -> Race:
         return self._scheduler.create_race()
@@ -63,17 +79,16 @@ class Router:
         """Returns an unused reservation. It takes no lock, because the garbage collector may end a call."""
         self._retry_slot -= 1 / _constants.RETRIES_PER_SECOND_MAX
 
-    def rejection(self, problem: Mapping[str, Any], path: str = "") -> Refused:
+    def rejection(self, problem: Mapping[str, Any], sequence: str | None = None) -> Refused:
         """Builds the error for a rejected request, with the node's hint or this client's own."""
         hint = problem.get("hint")
         if problem.get("code") == "unauthenticated" and self.token.value:
             hint = "check that the token belongs to this cluster and has not expired or been revoked"
         elif problem.get("code") == "unauthenticated":
             hint = "this client has no token: pass token= or token_file=, or set HIGHWATER_TOKEN_FILE"
-        elif problem.get("code") == "unknown_sequence" and path.startswith("/v1/sequences/"):
-            name = path.split("/")[3]
-            command = f"highwater sequence create {name}"
+        elif problem.get("code") == "unknown_sequence" and sequence is not None:
+            command = f"highwater sequence create {sequence}"
             hint = f"check the name; only if it has never issued ids, here or in another system, run `{command}`"
-            if self._fence.highest(name) is not None:  # creating it again would repeat a counter's ids
+            if self._fence.highest(sequence) is not None:  # creating it again would repeat a counter's ids
                 hint = f"it existed before, so creating it again could repeat ids; {_constants.FENCED_HINT}"
         return Refused(f"{problem.get('detail')}; {hint}" if hint else str(problem.get("detail")), problem)

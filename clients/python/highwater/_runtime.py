@@ -24,7 +24,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from importlib import import_module
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from ._protocol import Failure, Request, Result, connect_failed, last_address_failed, timed_out
 
@@ -165,6 +165,24 @@ class Scheduler(Protocol):
     async def receive(self, sock: socket.socket, until: float) -> bytes: ...
 
 
+class Resolution(NamedTuple):
+    """The addresses for a new connection."""
+
+    addresses: list[Address]
+    dns_error: Exception | None = None  # set if they are last addresses
+    # Returns the addresses of the latest answer that has followed last addresses, or an empty list.
+    later_answer: Callable[[], list[Address]] = list
+
+    def is_outdated(self, address: Address | None) -> bool:
+        """Whether this is a last address that a later answer lacks."""
+        later = self.later_answer()
+        return bool(later) and address not in later
+
+    def dns_error_at(self, address: Address | None) -> Exception | None:
+        """Returns why this is only a last address, or None if a fresh answer contains it."""
+        return None if address in self.later_answer() else self.dns_error
+
+
 class Attempt:
     """One request to one node. The transport records its progress."""
 
@@ -175,9 +193,13 @@ class Attempt:
         self.start = now()
         self.until = until
         self.is_hedge = is_hedge  # whether another attempt of its call was in flight at its start
+        self.cluster: str | None = None  # the cluster that the request names
+        self.destination: Resolution | None = None  # if set, the request gets a connection that is never pooled
         self.address: Address | None = None  # the one that it is connected or connecting to
-        self.dns_error: Exception | None = None  # set while it has no fresh answer for the node's host name
+        # Set while it has no fresh answer for the node's host name. A response then comes from a last address.
+        self.dns_error: Exception | None = None
         self.was_sent = False  # whether the node may have received the request
+        self.refusal: Failure | None = None  # set once another cluster has responded
 
     def __repr__(self) -> str:
         """Omits the token, because error trackers record the local variables of a traceback."""
@@ -187,6 +209,8 @@ class Attempt:
         """Describes the attempt if it is given up now."""
         if self.was_sent:
             return timed_out(self.node)
+        if self.refusal is not None:
+            return self.refusal
         cause = self.dns_error if isinstance(self.dns_error, OSError) else TimeoutError("timed out")
         return connect_failed(self.node, cause)._replace(is_timeout=True)
 
@@ -217,6 +241,9 @@ class Transport(Protocol):
 
     def avoid(self, attempt: Attempt) -> None:
         """Makes later attempts prefer other addresses and new connections, because this one has no response."""
+
+    def abandon(self, attempt: Attempt) -> None:
+        """Like `avoid`, but for all idle connections to the URL, because another cluster or service has responded."""
 
     def look_up(self, nodes: Sequence[str]) -> None:
         """Looks up the nodes' host names in the background, so that the client has addresses if DNS fails later."""

@@ -113,6 +113,9 @@ class _FakeTransport:
     def avoid(self, attempt: Attempt) -> None:
         pass
 
+    def abandon(self, attempt: Attempt) -> None:
+        pass
+
     def look_up(self, nodes: Sequence[str]) -> None:
         pass
 
