@@ -50,9 +50,9 @@ final class Attempt {
         return new Attempt(node, now, now + timeout, false, Set.of());
     }
 
-    /** Returns an attempt that starts now and goes to one address of the node, on a connection of its own. */
-    static Attempt direct(Node node, InetSocketAddress address, long until) {
-        return new Attempt(node, Background.now(), until, false, Set.of(), address);
+    /** Returns an attempt that goes to one address of the node, on a connection of its own. */
+    static Attempt direct(Node node, InetSocketAddress address, long start, long until) {
+        return new Attempt(node, start, until, false, Set.of(), address);
     }
 
     /** Returns a direct attempt that uses the rest of this attempt's time, and is cancelled together with it. */

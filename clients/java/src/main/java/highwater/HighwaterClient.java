@@ -64,7 +64,7 @@ public final class HighwaterClient implements AutoCloseable {
         var resolver = new Resolver(builder.dns, nodes, fence, builder.timing, clock);
         var network = new HttpTransport(trust, resolver, deadline);
         sender = new Sender(builder.transport == null ? network : builder.transport, token);
-        var otherCluster = new OtherCluster(sender, resolver, nodes, fence);
+        var otherCluster = new OtherCluster(sender, resolver, nodes, fence, builder.timing);
         var topology = new Topology(nodes, sender, otherCluster, fence, builder.timing, this::dropBuffers);
         caller = new Caller(nodes, resolver, sender, otherCluster, topology, builder.timing);
         leases = new Leases(caller, fence, topology);

@@ -19,12 +19,14 @@ final class OtherCluster {
     private final Resolver resolver;
     private final Nodes nodes;
     private final Fence fence;
+    private final Timing timing;
 
-    OtherCluster(Sender sender, Resolver resolver, Nodes nodes, Fence fence) {
+    OtherCluster(Sender sender, Resolver resolver, Nodes nodes, Fence fence, Timing timing) {
         this.sender = sender;
         this.resolver = resolver;
         this.nodes = nodes;
         this.fence = fence;
+        this.timing = timing;
     }
 
     /** Sends one attempt of a call. All steps after a refusal run on this thread, so hedging continues meanwhile. */
@@ -39,7 +41,9 @@ final class OtherCluster {
         try {
             resolver.confirm(attempt, mark);
         } catch (IOException failure) {
-            return unconfirmed(attempt.node, failure);
+            String message = attempt.node + " leads to another cluster, at an address that DNS has not confirmed";
+            return Reply.notSent(message + " (" + failure + ")", "check DNS, because the address may be outdated",
+                    failure);
         }
         try {
             return decide(request, attempt, reply);
@@ -50,23 +54,16 @@ final class OtherCluster {
 
     /**
      * Sends one attempt of the cluster check, which names no cluster. Another cluster at a last address counts as an
-     * unreachable node, until DNS confirms that address.
+     * unreachable node. Its connection stays open, so that a slow lookup can confirm it for a later attempt.
      */
     Reply sendCheck(Attempt attempt) {
         Reply reply = sender.send(Request.CLUSTER, attempt, null);
         String cluster = fence.cluster();
-        if (cluster == null || !reply.isFromLastAddress()
-                || !reply.isUnauthenticated() && !reply.reportsOtherThan(cluster)) {
-            return reply;
+        if (cluster != null && reply.isFromLastAddress()
+                && (reply.isUnauthenticated() || reply.reportsOtherThan(cluster))) {
+            return Reply.notSent(attempt.node + " belongs to another cluster", Resolver.LAST_ADDRESS_HINT, null);
         }
-        sender.avoid(attempt.node, reply);
-        try {
-            // If every lookup is slow, every new connection goes to a last address, and the check must still end.
-            resolver.confirm(attempt, Resolver.NO_MARK);
-        } catch (IOException failure) {
-            return unconfirmed(attempt.node, failure);
-        }
-        return resolver.hasAddress(attempt.node, reply.source().address()) ? reply : skipped(attempt.node);
+        return reply;
     }
 
     private boolean isRefusal(Request request, Reply reply, String cluster) {
@@ -90,7 +87,7 @@ final class OtherCluster {
         // Learned members would keep an unpinned client on the old cluster after a switch by DNS.
         boolean asksLearned = fence.pinned != null || !nodes.configured.contains(attempt.node);
         List<Node> urls = asksLearned ? nodes.known() : nodes.configured;
-        StatusPoll.Result poll = new StatusPoll(sender, resolver, attempt, fence.cluster()).run(urls);
+        StatusPoll.Result poll = new StatusPoll(sender, resolver, attempt, fence.cluster(), timing).run(urls);
         if (poll.mayStillRun() || poll.responder() == null) {
             return skipped(attempt.node);
         }
@@ -104,11 +101,6 @@ final class OtherCluster {
         String message = attempt.node + " must not be used: it belongs to another cluster, and this client is pinned "
                 + "to cluster " + fence.pinned + " by clusterId or HIGHWATER_CLUSTER_ID";
         return refusal.with(Reply.Kind.REJECTED, message, Fence.HINT);
-    }
-
-    private static Reply unconfirmed(Node node, IOException failure) {
-        return Reply.notSent(node + " leads to another cluster, at an address that DNS has not confirmed (" + failure
-                + ")", "check DNS, because the address may be outdated", failure);
     }
 
     private static Reply skipped(Node node) {

@@ -28,7 +28,7 @@ final class Resolver {
     static final String LAST_ADDRESS_HINT =
             "check DNS, because the client could try only the node's last known addresses";
     /** The mark of a URL that has no unconfirmed refusal. It is later than any other. */
-    static final long NO_MARK = Long.MAX_VALUE;
+    private static final long NO_MARK = Long.MAX_VALUE;
     /**
      * A client that knows no cluster waits for the lookup if the last addresses are older, in nanoseconds.
      * Test: {@code clientWithoutClusterUsesOnlyRecentAddresses}.
@@ -114,12 +114,6 @@ final class Resolver {
         marks.remove(node);
     }
 
-    /** Returns whether the latest answer for the node's name contains the address. */
-    boolean hasAddress(Node node, InetSocketAddress address) {
-        Found last = lastAnswer(node);
-        return last != null && last.addresses().contains(address.getAddress());
-    }
-
     /** Returns the nodes in the order for a new call. The state of DNS may move one of them to the front. */
     List<Node> orderForCall(List<Node> usable) {
         Node first = firstForCall(usable);
@@ -151,13 +145,9 @@ final class Resolver {
     }
 
     private boolean hasAnswerSince(Node node, long mark) {
-        Found last = lastAnswer(node);
-        return last != null && last.serial() > mark;
-    }
-
-    private Found lastAnswer(Node node) {
         HostName name = names.get(node.host());
-        return name == null ? null : name.last();
+        Found last = name == null ? null : name.last();
+        return last != null && last.serial() > mark;
     }
 
     /** Starts or joins a lookup, and waits for it until the refresh wait has passed since its start. */

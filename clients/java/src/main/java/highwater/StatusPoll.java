@@ -22,7 +22,7 @@ final class StatusPoll {
     private final Resolver resolver;
     private final Attempt refused;
     private final String cluster;
-    /** Half of the time is left for the rest of the call. */
+    private final long start = Background.now();
     private final long until;
     private final CompletableFuture<Void> mayStillRun = new CompletableFuture<>();
     /** This and the following fields are guarded by {@code this}. */
@@ -30,12 +30,13 @@ final class StatusPoll {
     private InetSocketAddress responder;
     private boolean hasEnded;
 
-    StatusPoll(Sender sender, Resolver resolver, Attempt refused, String cluster) {
+    StatusPoll(Sender sender, Resolver resolver, Attempt refused, String cluster, Timing timing) {
         this.sender = sender;
         this.resolver = resolver;
         this.refused = refused;
         this.cluster = cluster;
-        this.until = (Background.now() + refused.until) / 2;
+        // A share of the time left would give the nodes too little near the deadline, and mistake them for absent.
+        this.until = start + timing.deadline() / 2;
     }
 
     /** Returns as soon as one address shows that the cluster runs. Throws if the refused attempt is cancelled. */
@@ -97,7 +98,7 @@ final class StatusPoll {
     }
 
     private void query(Node node, InetSocketAddress address) {
-        Attempt attempt = register(Attempt.direct(node, address, until));
+        Attempt attempt = register(Attempt.direct(node, address, start, until));
         Reply reply = sender.sendWithoutReload(Request.CLUSTER, attempt, cluster);
         boolean isRefusingUrl = node.equals(refused.node);
         // A request that discardAll or close has ended is no evidence against the cluster.
@@ -117,7 +118,8 @@ final class StatusPoll {
     }
 
     private synchronized Result result() {
-        return new Result(mayStillRun.isDone(), responder);
+        // A poll that the call's deadline has cut short is no evidence against the cluster.
+        return new Result(mayStillRun.isDone() || Background.now() >= refused.until, responder);
     }
 
     private synchronized Attempt register(Attempt attempt) {

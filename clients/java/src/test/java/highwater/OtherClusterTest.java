@@ -38,6 +38,7 @@ class OtherClusterTest extends Support {
     private final List<Sent> leases = new CopyOnWriteArrayList<>();
     private final Sender sender = new Sender(this::serve, new Token(null, null));
     private final Fence fence = new Fence(null);
+    private long timeLeft = 10 * PATIENCE.toMillis();
 
     private static Response status(String cluster, String late, String... members) {
         return new Response(200, Map.of(), "{\"cluster\":\"%s\",\"leader\":1,\"late_members\":[%s],\"members\":[%s]}"
@@ -63,15 +64,15 @@ class OtherClusterTest extends Support {
 
     private Reply lease(Node... failed) {
         var nodes = new Nodes(List.of(REFUSING.toString(), SECOND.toString()));
-        var timing = new Timing(PATIENCE.toMillis(), 4 * PATIENCE.toMillis());
+        // Half of this deadline exceeds the timeout of a test, so a poll that waits for its limit fails the test.
+        var timing = new Timing(10 * PATIENCE.toMillis(), 4 * PATIENCE.toMillis());
         Resolver.Dns dns =
                 host -> new InetAddress[] {InetAddress.getByName("127.0.0.1"), InetAddress.getByName("127.0.0.2")};
         var resolver = new Resolver(dns, nodes, fence, timing, Background::nanos);
         fence.bind(SECOND, OWN, 1);
         long now = Background.now();
-        // Half of this time exceeds the timeout of a test, so a poll that waits for its limit fails the test.
-        var attempt = new Attempt(REFUSING, now, now + 10 * PATIENCE.toMillis(), false, Set.of(failed));
-        return new OtherCluster(sender, resolver, nodes, fence).send(LEASE, attempt);
+        var attempt = new Attempt(REFUSING, now, now + timeLeft, false, Set.of(failed));
+        return new OtherCluster(sender, resolver, nodes, fence, timing).send(LEASE, attempt);
     }
 
     private static void assertSkipped(Reply reply) {
@@ -163,6 +164,16 @@ class OtherClusterTest extends Support {
         });
 
         assertSkipped(lease());
+    }
+
+    @Test
+    void silenceNearTheDeadlineIsNoEvidenceAgainstTheCluster() {
+        timeLeft = SHORT.toMillis();
+        onStatus(REFUSING, 1, attempt -> rejection("other_cluster"));
+        onStatus(SECOND, 1, Support::hang);
+
+        assertEquals(Reply.Kind.NOT_APPLIED, lease().kind());
+        assertEquals(1, leases.size());
     }
 
     @Test

@@ -142,7 +142,7 @@ class ResolverTest extends Support {
     }
 
     private OtherCluster otherCluster() {
-        return new OtherCluster(sender, resolver, nodes, fence);
+        return new OtherCluster(sender, resolver, nodes, fence, PATIENT);
     }
 
     /** Lets one lookup of each name end with this name server. */
@@ -320,6 +320,7 @@ class ResolverTest extends Support {
 
     @Test
     void checkIgnoresAnotherClusterAtLastAddressUntilDnsConfirmsIt() throws Exception {
+        keepsAlive = true;
         beginOutage(PATIENT, FAILING);
         for (Response response : List.of(rejection("unauthenticated"), member("restored"))) {
             override = response;
