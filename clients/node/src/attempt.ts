@@ -45,6 +45,8 @@ export interface ApiRequest {
   readonly isHedged?: boolean;
   /** The refresh wait, which is a quarter of the call's hedge delay. */
   readonly refreshWaitMs?: number;
+  /** The whole deadline of the caller, which may have spent a part of it on earlier requests. */
+  readonly deadlineMs?: number;
   /** The nodes at which an attempt of the same call had failed when this one started. */
   readonly failedNodes?: readonly string[] | undefined;
 }

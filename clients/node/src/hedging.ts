@@ -38,6 +38,7 @@ export class Attempts {
   readonly #send: SendAttempt;
   readonly #request: ApiRequest;
   readonly #until: number;
+  readonly #deadlineMs: number;
   readonly #delayMs: number;
   readonly #cancellation = new AbortController();
   /** The attempts whose result `next` has not returned, the oldest first. */
@@ -48,6 +49,7 @@ export class Attempts {
     this.#send = send;
     this.#request = request;
     this.#until = until;
+    this.#deadlineMs = request.deadlineMs ?? totalMs;
     this.#delayMs = Math.min(HEDGE_DELAY_MAX_MS, totalMs / 3);
   }
 
@@ -86,7 +88,14 @@ export class Attempts {
   start(node: string, failedNodes?: readonly string[]): void {
     const started = now();
     const { signal } = this.#cancellation;
-    const request = { ...this.#request, signal, isHedged: !this.isIdle, refreshWaitMs: this.#delayMs / 4, failedNodes };
+    const request = {
+      ...this.#request,
+      signal,
+      isHedged: !this.isIdle,
+      refreshWaitMs: this.#delayMs / 4,
+      deadlineMs: this.#deadlineMs,
+      failedNodes,
+    };
     this.#inFlight.push({ node, started, result: this.#send(node, request, this.#until - started) });
   }
 

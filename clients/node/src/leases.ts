@@ -38,7 +38,7 @@ export interface Refill {
 export type Limits = Pick<Call<unknown>, "signal" | "onProblem"> & { readonly until: number };
 
 type LeaseControls = Limits &
-  Pick<Call<unknown>, "key" | "isOptional" | "yieldsTo" | "isAbandoned" | "onSend" | "onUnknown">;
+  Pick<Call<unknown>, "key" | "deadlineMs" | "isOptional" | "yieldsTo" | "isAbandoned" | "onSend" | "onUnknown">;
 
 export function sequencePath(name: string): string {
   return `/v1/sequences/${name}`;
@@ -100,6 +100,7 @@ export class Leases {
   /** Leases exactly `count` ids. After a discard it starts over once, because a copy may receive the same response. */
   async lease(name: string, count: number, key: string | undefined, limits: Limits): Promise<Grant> {
     if (key !== undefined) return this.#lease(name, count, { ...limits, key });
+    const deadlineMs = limits.until - now();
     const pending = { name, isDiscarded: false };
     this.#pending.add(pending);
     try {
@@ -110,7 +111,7 @@ export class Leases {
     } finally {
       this.#pending.delete(pending);
     }
-    return this.#lease(name, count, limits);
+    return this.#lease(name, count, { ...limits, deadlineMs });
   }
 
   async #lease(name: string, count: number, { key, until, ...controls }: LeaseControls): Promise<Grant> {
@@ -155,6 +156,7 @@ export class Leases {
 
   async #shrinkUntilGranted(name: string, refill: Refill, onUnknown: () => void): Promise<Grant> {
     const { until, isAbandoned, onSend, onProblem } = refill;
+    const deadlineMs = until - now();
     let { count } = refill;
     const isOptional = refill.kind === "topUp";
     const yieldsTo = (problem: Problem, earlierFailures: number): boolean => {
@@ -167,7 +169,16 @@ export class Leases {
     };
     for (;;) {
       try {
-        return await this.#lease(name, count, { until, isOptional, isAbandoned, onSend, onProblem, onUnknown, yieldsTo });
+        return await this.#lease(name, count, {
+          until,
+          deadlineMs,
+          isOptional,
+          isAbandoned,
+          onSend,
+          onProblem,
+          onUnknown,
+          yieldsTo,
+        });
       } catch (error) {
         const problem = error instanceof Refused && count > 1 ? error.problem : undefined;
         if (!problem || !SIZE_CODES.has(problem.code)) throw error;

@@ -18,6 +18,7 @@ import { FENCED_HINT } from "./errors.js";
 import type { Fence } from "./fence.js";
 import { isObject, type JsonObject } from "./json.js";
 import type { Nodes } from "./nodes.js";
+import type { Signal } from "./options.js";
 import { hasHostName, hostOf, type Resolver } from "./resolver.js";
 import { isGrant } from "./results.js";
 import { LAST_ADDRESS_HINT } from "./transport.js";
@@ -30,6 +31,15 @@ interface Status {
   readonly node: string;
   readonly address: string | undefined;
   readonly result: Success | Failure;
+}
+
+/** The settings of the refused attempt that apply to its status requests. */
+interface Inquiry {
+  readonly refreshWaitMs: number;
+  readonly deadlineMs: number;
+  readonly failedNodes: readonly string[];
+  readonly until: number;
+  readonly signal: Signal | undefined;
 }
 
 /** Returns whether a status shows a majority of the voters. A leader without a quorum still names itself in `leader`. */
@@ -100,12 +110,13 @@ export class OtherCluster {
     result.origin?.close();
     this.#sender.closeIdle(node);
 
-    const { refreshWaitMs = DEFAULT_REFRESH_WAIT_MS, signal } = request;
+    const { refreshWaitMs = DEFAULT_REFRESH_WAIT_MS, deadlineMs = timeoutMs, failedNodes = [], signal } = request;
     const dnsProblem = await this.#resolver?.confirm(node, mark, { refreshWaitMs, timeoutMs: until - now(), signal });
     if (dnsProblem !== undefined) return notSent(node, result, dnsProblem);
 
-    const target = await this.#findTarget(node, request, this.#fence.expected ?? cluster, until - now());
-    if (!target || signal?.aborted) return notSent(node, result);
+    const own = this.#fence.expected ?? cluster;
+    const target = await this.#findTarget(node, own, { refreshWaitMs, deadlineMs, failedNodes, until, signal });
+    if (!target) return notSent(node, result);
 
     if (this.#fence.pinned === undefined) {
       return this.#sender.attempt(node, request, until - now(), { address: target.address });
@@ -140,28 +151,29 @@ export class OtherCluster {
   }
 
   /**
-   * Takes steps 2 and 3. Returns the address of `refusing` for step 4, or `undefined` if the client's cluster still runs
-   * or no address of that URL has responded.
+   * Takes steps 2 and 3. Returns the address of `refusing` for step 4, or `undefined` if the client's cluster still runs,
+   * the attempt ends first, or no address of that URL has responded.
    */
-  async #findTarget(refusing: string, request: ApiRequest, cluster: string, leftMs: number): Promise<Status | undefined> {
-    if (request.signal?.aborted) return undefined;
+  async #findTarget(refusing: string, cluster: string, inquiry: Inquiry): Promise<Status | undefined> {
+    const { refreshWaitMs, deadlineMs, failedNodes, until, signal } = inquiry;
+    if (signal?.aborted) return undefined;
     const { configured, known } = this.#nodes;
     const nodes = this.#fence.pinned === undefined && configured.includes(refusing) ? configured : known;
-    const until = now() + leftMs / 2;
+    // The wait does not shrink with the time left, because a late attempt would take a slow node for a stopped one.
+    const waitMs = deadlineMs / 2;
     const over = new AbortController();
-    const cancelTimer = setTimer(leftMs / 2, () => over.abort());
-    const unsubscribe = request.signal && onAbort(request.signal, () => over.abort());
-    const { refreshWaitMs = DEFAULT_REFRESH_WAIT_MS, failedNodes = [] } = request;
+    const cancelTimer = setTimer(Math.min(waitMs, until - now()), () => over.abort());
+    const unsubscribe = signal && onAbort(signal, () => over.abort());
     const query = {
       method: "GET",
       path: STATUS_PATH,
-      nodeTimeoutMs: leftMs / 4,
+      nodeTimeoutMs: deadlineMs / 4,
       refreshWaitMs,
       signal: over.signal,
     } as const;
     const runs = ({ node, result }: Status) => stillRuns(result, cluster, node === refusing || failedNodes.includes(node));
     const queryAddress = async (node: string, address: string | undefined): Promise<Status> => {
-      const status = { node, address, result: await this.#sender.send(node, query, until - now(), { cluster, address }) };
+      const status = { node, address, result: await this.#sender.send(node, query, waitMs, { cluster, address }) };
       if (runs(status)) over.abort();
       return status;
     };
@@ -171,7 +183,7 @@ export class OtherCluster {
     };
     try {
       const statuses = (await Promise.all(nodes.map(queryNode))).flat();
-      if (statuses.some(runs)) return undefined;
+      if (statuses.some(runs) || now() >= until || signal?.aborted) return undefined;
       const responses = statuses.filter(({ node, result }) => node === refusing && result.status !== undefined);
       // Another address of the URL may lead to a web server, or to a node without a quorum.
       return responses.find(({ result }) => isFromOtherCluster(query, result, cluster)) ?? responses[0];

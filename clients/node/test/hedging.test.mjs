@@ -346,3 +346,25 @@ test("the only reachable node reports its wait, and its cluster is not adopted",
 
   assert.equal((await run(client.lease("photos"))).epoch, 1n);
 });
+
+for (const hasShrunk of [false, true]) {
+  test(`a late refusal ${hasShrunk ? "of a smaller refill " : ""}does not take a slow node for a stopped one`, async (t) => {
+    const refusal = problem("other_cluster", false);
+    const running = { ...CLUSTER, members: [{ id: 1, reachable: true }] };
+    const probe = ({ node, headers }) => {
+      if (!headers["highwater-cluster"]) return [0, 200, CLUSTER];
+      return node === "a" ? [0, 409, refusal] : [1_000, 200, running];
+    };
+    const respond = ({ node, time, count }) => {
+      if (time >= 4_200) return node === "a" ? [0, 409, refusal] : [0, REFUSED];
+      if (hasShrunk && count > 10) return [4_200 - time, 403, problem("quota", false, { lease_max: 10 })];
+      return [0, REFUSED];
+    };
+    const { client, requests, run } = open(t, "a:1,b:1", respond, { probe });
+
+    await assert.rejects(run(client.sequence("photos").nextId()));
+
+    assert.ok(requests.some(({ node, time }) => node === "a" && time >= 4_200));
+    assert.ok(requests.every(({ headers }) => headers["highwater-cluster"] === CLUSTER.cluster));
+  });
+}
