@@ -9,6 +9,7 @@ import highwater.aio
 from highwater._other_cluster import still_runs
 from highwater._protocol import Failure, Request, Response
 from highwater._runtime import Attempt, now, run_blocking
+from highwater._timing import Deadline
 from test_highwater import PATIENCE, Marks, Reply, problem, say, trickle, wait_for_client_threads
 from test_host import NODE, STATUS, NameCase, finish
 
@@ -79,9 +80,9 @@ class ClusterCase(NameCase):
         node.other_faults[STATUS].extend([serve] * 100)
         return node
 
-    def attempt(self, client, node=NODE, request=LEASE):
-        attempt = Attempt(node, request, client._router.token.value, now() + PATIENCE)
-        return run_blocking(client._discovery._guard.send(attempt, ()))
+    def attempt(self, client, node=NODE, request=LEASE, seconds=PATIENCE):
+        attempt = Attempt(node, request, client._router.token.value, now() + seconds)
+        return run_blocking(client._discovery._guard.send(attempt, Deadline(attempt.until, PATIENCE), ()))
 
 
 @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
@@ -130,6 +131,15 @@ class Refusals(ClusterCase):
         failure = self.attempt(client)
 
         self.assertEqual((failure.unknown, failure.final, failure.problem), (False, False, {}))
+
+    def test_late_retry_does_not_take_silence_for_absence(self):
+        staging = self.foreign_node()
+        self.server.other_faults[STATUS].append(trickle)
+        client = self.connect(staging.address, self.server.address, cluster_id=OWN)
+
+        failure = self.attempt(client, f"http://{staging.address}", seconds=0.3)
+
+        self.assertIsInstance(failure, Failure)
 
     def test_refusal_of_a_pinned_change_keeps_the_buffers(self):
         for module in (highwater, highwater.aio):
@@ -237,7 +247,7 @@ class AtLastAddress(ClusterCase):
 
                 def check(client=client):
                     attempt = Attempt(NODE, Request("GET", STATUS), None, now() + PATIENCE)
-                    return run_blocking(client._discovery._guard.send_check(attempt, ()))
+                    return run_blocking(client._discovery._guard.send_check(attempt, Deadline(attempt.until), ()))
 
                 failure = check()
                 self.assertEqual((failure.unknown, failure.problem, failure.status), (False, {}, 0))

@@ -376,7 +376,8 @@ class BaseClient(Generic[Handle]):
         return now() + (self.deadline if deadline is None else deadline)
 
     async def _call(self, request: Request, until: float | None = None, failures: list[Failure] | None = None) -> Response:
-        deadline = Deadline(self._until(None) if until is None else until)
+        is_part = request.refill is not None or request.is_local  # of a refill or an advance
+        deadline = Deadline(self._until(None) if until is None else until, self.deadline if is_part else None)
         request = request._replace(connect_timeout_max=self.deadline / 4)
         return await self._discovery.call(request, deadline, [] if failures is None else failures)
 

@@ -22,8 +22,8 @@ from ._timing import Deadline, backoff, give_up_time, jitter
 
 _UNTRIED = 0.0
 
-#: Sends an attempt. Its second argument has the nodes at which the call has already failed.
-Send = Callable[[Attempt, Collection[str]], Coroutine[Any, Any, Result]]
+#: Sends an attempt. It also receives the call's deadline, and the nodes at which the call has already failed.
+Send = Callable[[Attempt, Deadline, Collection[str]], Coroutine[Any, Any, Result]]
 
 
 async def run_call(router: Router, send: Send, request: Request, deadline: Deadline, failures: list[Failure]) -> Response:
@@ -135,7 +135,7 @@ class HedgedCall:
         self._in_flight.append(attempt)
         self._not_before[node] = attempt.start
         self._retry_slot = None
-        self._race.start(attempt, partial(self._send, attempt, tuple(self._backoffs)))
+        self._race.start(attempt, partial(self._send, attempt, self._deadline, tuple(self._backoffs)))
 
     async def _record(self, attempt: Attempt, result: Result) -> Result | None:
         """Returns the result if it ends the call immediately."""

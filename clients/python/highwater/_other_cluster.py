@@ -14,7 +14,8 @@ from ._fence import Fence
 from ._protocol import DNS_HINT, STATUS_PATH, Failure, Request, Response, Result, parse_grant
 from ._resolver import Resolver
 from ._router import Router
-from ._runtime import Address, Attempt, Resolution, now, seconds_until
+from ._runtime import Address, Attempt, Resolution, now
+from ._timing import Deadline
 
 _ADDRESS_HINT = "check the node's URL and DNS record, and that a majority of this client's cluster is running"
 
@@ -27,7 +28,7 @@ class OtherClusterGuard:
         self._resolver = resolver
         self._fence = fence
 
-    async def send(self, attempt: Attempt, failed_nodes: Collection[str]) -> Result:
+    async def send(self, attempt: Attempt, deadline: Deadline, failed_nodes: Collection[str]) -> Result:
         """Sends an attempt of a call that has already failed at `failed_nodes`.
 
         Raises `Fenced` if a node refuses a pinned client whose cluster runs at no other address.
@@ -47,7 +48,7 @@ class OtherClusterGuard:
         if dns_error is not None:
             return _unconfirmed(attempt.node, reason, dns_error)
 
-        address = await self._address_to_follow(attempt, failed_nodes)
+        address = await self._address_to_follow(attempt, deadline, failed_nodes)
         if address is None:
             return refusal
         if self._fence.pinned is None:
@@ -59,7 +60,7 @@ class OtherClusterGuard:
             raise self._fence.pin_error(attempt.node)
         return result  # of an older node, which the fence or the retry loop rejects
 
-    async def send_check(self, attempt: Attempt, _failed_nodes: Collection[str]) -> Result:
+    async def send_check(self, attempt: Attempt, _deadline: Deadline, _failed_nodes: Collection[str]) -> Result:
         """Sends a request of the node list check, which names no cluster because it must learn each node's."""
         result = await self._router.send(attempt)
         cluster = self._fence.cluster()
@@ -106,15 +107,17 @@ class OtherClusterGuard:
             return Failure(text, unknown=False, hint=DNS_HINT)
         return result._replace(text=text, hint=DNS_HINT)
 
-    async def _address_to_follow(self, refused: Attempt, failed_nodes: Collection[str]) -> Address | None:
-        """Returns an address of the refused URL that responds, unless the client's cluster still runs somewhere."""
+    async def _address_to_follow(
+        self, refused: Attempt, deadline: Deadline, failed_nodes: Collection[str]
+    ) -> Address | None:
+        """Returns an address of the refused URL that responds, unless the client's cluster may still run."""
         router = self._router
         # Learned members would keep an unpinned client on the old cluster after a switch by DNS.
         asks_members = self._fence.pinned is not None or refused.node not in router.listed
         nodes = dict.fromkeys([*router.listed, *router.nodes] if asks_members else router.listed)
         failed = {refused.node, *failed_nodes}
         responsive: list[Address] = []
-        statuses = _StatusRequests(router, self._resolver, refused)
+        statuses = _StatusRequests(router, self._resolver, refused, deadline)
         try:
             for node in nodes:
                 statuses.start(node)
@@ -126,14 +129,19 @@ class OtherClusterGuard:
                     responsive.append(attempt.address)
         finally:
             await statuses.close()
+        if now() >= refused.until:
+            return None  # the silent addresses have not had their time
         return refused.address if refused.address in responsive else next(iter(responsive), None)
 
 
 class _StatusRequests:
-    """Concurrent status requests to every address of some URLs. They get half of a refused attempt's time left."""
+    """Concurrent status requests to every address of some URLs.
 
-    def __init__(self, router: Router, resolver: Resolver, refused: Attempt) -> None:
-        seconds = seconds_until(refused.until)
+    They get half of the call's whole deadline. With less, a late retry would take the client's own nodes for absent.
+    """
+
+    def __init__(self, router: Router, resolver: Resolver, refused: Attempt, deadline: Deadline) -> None:
+        seconds = deadline.whole
         self._router = router
         self._resolver = resolver
         self._refused = refused
@@ -152,13 +160,14 @@ class _StatusRequests:
         self._race.start(attempt, partial(self._send, attempt))
 
     async def next_result(self) -> tuple[Attempt, Result] | None:
-        """Returns None once all requests have ended, or their time has expired."""
+        """Returns None once all requests have ended, or their time or that of the refused attempt has expired."""
+        until = min(self._until, self._refused.until)
         while self._in_flight:
-            ended = await self._race.wait(self._until)
+            ended = await self._race.wait(until)
             if ended is not None:
                 self._in_flight -= 1
                 return ended
-            if now() >= self._until:
+            if now() >= until:
                 break
         return None
 

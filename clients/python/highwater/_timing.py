@@ -33,9 +33,10 @@ def give_up_time(rejected: Attempt, received: float, oldest: Attempt) -> float:
 class Deadline:
     """The time limit of a call that begins now. Each of its attempts may run until then."""
 
-    def __init__(self, until: float) -> None:
+    def __init__(self, until: float, whole: float | None = None) -> None:
         seconds = until - now()
         self.until = until
+        self.whole = whole or seconds  # its length, or that of the operation of which the call is a part
         self.hedge_delay = min(_constants.FIRST_SHARE, seconds / 3)
         self.refresh_wait = self.hedge_delay / 4  # how long a connection prefers a lookup to the last addresses
         self._shortest_retry = min(seconds / 50, 0.1)
