@@ -29,6 +29,9 @@ type caller struct {
 // call sends a request until it succeeds, is rejected or times out. The context must have a deadline.
 func (c *caller) call(ctx context.Context, call call) (response, *Error) {
 	timeout := timeLeft(ctx)
+	if call.callTimeout == 0 {
+		call.callTimeout = timeout
+	}
 	if err := c.topology.ensureChecked(ctx); err != nil {
 		return response{}, err
 	}

@@ -120,6 +120,7 @@ func parseGrant(text []byte) (Grant, bool) {
 // leaseUpTo leases count ids, or fewer if a limit, a quota or the end of the sequence requires it.
 // It also returns the largest lease that the cluster allows, or 0 if it met no such limit.
 func (c *Client) leaseUpTo(ctx context.Context, name string, count uint64, kind refillKind, rules call) (Grant, uint64, *Error) {
+	rules.callTimeout = timeLeft(ctx)
 	isUnknown := false
 	rules.onUnknown = func() { isUnknown = true }
 	grant, limit, err := c.shrinkUntilGranted(ctx, name, count, kind, rules)
@@ -198,6 +199,7 @@ func below(count, reported uint64) uint64 {
 // headroom returns a sequence's max_lease and its remaining ids, after it rejected count ids.
 func (c *Client) headroom(ctx context.Context, name string, count uint64, lease call) (uint64, uint64, *Error) {
 	show := request{method: http.MethodGet, path: sequencePath(name), sequence: name, isOptional: lease.isOptional}
+	show.callTimeout = lease.callTimeout
 	state, err := c.read(ctx, call{request: show, onProblem: lease.onProblem})
 	// The last ids of a cached sequence are reserved, and do not count as remaining.
 	if state.remaining == 0 && state.isCached {

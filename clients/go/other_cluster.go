@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"sync"
+	"time"
 )
 
 const otherClusterHint = "check that this URL and its DNS records lead only to this client's cluster"
@@ -28,7 +29,7 @@ func (s sender) sendNamed(ctx context.Context, node string, r request, failedNod
 	if err := s.resolver.confirm(ctx, node, refusedSince); err != nil {
 		return response{}, unconfirmedRefusal(node, r.cluster, err)
 	}
-	address, mayLeave := s.searchOwnCluster(ctx, node, received.address, r.cluster, failedNodes)
+	address, mayLeave := s.searchOwnCluster(ctx, node, received.address, r, failedNodes)
 	if !mayLeave {
 		message := fmt.Sprintf("%s belongs to another cluster, not to %s", node, r.cluster)
 		return response{}, &failure{kind: notApplied, message: message, hint: otherClusterHint}
@@ -91,31 +92,38 @@ func pinnedRefusal(node, pinned string) *failure {
 	return &failure{kind: rejected, isFenced: true, message: fmt.Sprintf(format, node, pinned, pinSettings), hint: fencedHint}
 }
 
-// searchOwnCluster looks for the client's own cluster after a node has sent a refusal. If that
+// searchOwnCluster looks for the client's own cluster after a node has refused a request. If that
 // cluster runs nowhere, it returns true and an address of the node that has responded.
-func (s sender) searchOwnCluster(ctx context.Context, node string, refusing net.IPAddr, own string, failedNodes []string) (net.IPAddr, bool) {
+func (s sender) searchOwnCluster(ctx context.Context, node string, refusing net.IPAddr, r request, failedNodes []string) (net.IPAddr, bool) {
 	// Learned members would keep an unpinned client on the old cluster after a switch by DNS.
 	nodes := s.nodes.configured
 	if s.fence.pinned != "" || !contains(nodes, node) {
 		nodes = union(s.nodes.known(), []string{node})
 	}
-	statuses, stop := s.requestStatuses(ctx, nodes, own)
+	statuses, stop := s.requestStatuses(nodes, r.cluster, r.callTimeout)
 	defer stop()
 	var chosen net.IPAddr
 	hasResponded := false
-	for status := range statuses {
-		hasFailed := status.node == node || contains(failedNodes, status.node)
-		if stillRuns(status.received, own, hasFailed) {
+	for {
+		select {
+		case <-ctx.Done():
 			return net.IPAddr{}, false
-		}
-		// Another address of the name may lead to a node of the old cluster that has no quorum.
-		if status.node == node && (!hasResponded || isSameAddress(status.address, refusing)) {
-			chosen = status.address
-			hasResponded = true
+		case status, isOpen := <-statuses:
+			if !isOpen {
+				// Closing the client cuts the requests short, so their silence proves nothing.
+				return chosen, hasResponded && s.lifetime.Err() == nil
+			}
+			hasFailed := status.node == node || contains(failedNodes, status.node)
+			if stillRuns(status.received, r.cluster, hasFailed) {
+				return net.IPAddr{}, false
+			}
+			// Another address of the name may lead to a node of the old cluster that has no quorum.
+			if status.node == node && (!hasResponded || isSameAddress(status.address, refusing)) {
+				chosen = status.address
+				hasResponded = true
+			}
 		}
 	}
-	// A search that the call or the client has cut short proves nothing.
-	return chosen, hasResponded && ctx.Err() == nil && s.lifetime.Err() == nil
 }
 
 // addressStatus is the response of one of a node's addresses to a status request.
@@ -125,24 +133,26 @@ type addressStatus struct {
 	received response
 }
 
-// requestStatuses requests the status from every address of these nodes concurrently, for at most half
-// of the time left. It closes the channel after the last request has ended. The caller must call the
-// returned function, which ends the requests.
-func (s sender) requestStatuses(ctx context.Context, nodes []string, cluster string) (<-chan addressStatus, context.CancelFunc) {
-	left := timeLeft(ctx)
-	ctx, cancel := context.WithTimeout(ctx, left/2)
+// requestStatuses requests the status from every address of these nodes concurrently, and closes the
+// channel after the last request has ended. The caller must call the returned function, which ends them.
+//
+// The limits ignore the time that the call has left. A late retry would otherwise give the client's
+// own nodes a few milliseconds, and mistake their silence for absence.
+func (s sender) requestStatuses(nodes []string, cluster string, callTimeout time.Duration) (<-chan addressStatus, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(s.lifetime, callTimeout/2)
 	statuses := make(chan addressStatus)
 	var pending sync.WaitGroup
 	queryAddress := func(node string, address net.IPAddr) {
 		defer pending.Done()
-		r := request{method: http.MethodGet, path: clusterRequest.path, nodeTimeout: left / 4, cluster: cluster, address: &address}
+		r := request{method: http.MethodGet, path: clusterRequest.path, cluster: cluster, address: &address}
+		r.nodeTimeout = callTimeout / 4
 		if received, failed := s.transport.send(ctx, node, r, s.token.current()); failed == nil {
 			deliver(ctx, statuses, addressStatus{node, address, received})
 		}
 	}
 	queryNode := func(node string) {
 		defer pending.Done()
-		found, _ := s.resolver.resolve(ctx, hostOf(node), refreshWait(left), anyAge) // A failure leaves no address to query.
+		found, _ := s.resolver.resolve(ctx, hostOf(node), refreshWait(callTimeout), anyAge) // A failure leaves no addresses.
 		for _, address := range found.addresses {
 			pending.Add(1)
 			go queryAddress(node, address)

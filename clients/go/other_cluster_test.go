@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 )
 
 const (
@@ -122,7 +123,7 @@ func senderOfClusterA(t *testing.T, pinned string, serve func(context.Context, s
 func searchAfterRefusal(ctx context.Context, s sender, node string) (net.IPAddr, bool) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	return s.searchOwnCluster(ctx, node, net.IPAddr{Zone: "new"}, "a", nil)
+	return s.searchOwnCluster(ctx, node, net.IPAddr{Zone: "new"}, request{cluster: "a", callTimeout: time.Hour}, nil)
 }
 
 func TestLearnedMembersCountOnlyWithAPinOrIfOneOfThemRefused(t *testing.T) {
@@ -155,13 +156,37 @@ func TestClientLeavesOnlyForAnAddressThatRespondsAndPrefersTheRefusingOne(t *tes
 	}
 }
 
+func TestLateAttemptGivesTheNodesTheirFullTimeAndDoesNotLeaveAtItsDeadline(t *testing.T) {
+	ctx, endAttempt := context.WithCancel(background)
+	defer endAttempt()
+	timeouts := make(chan time.Duration, 1)
+	s := senderOfClusterA(t, "", func(ctx context.Context, _ string, r request) (response, *failure) {
+		if r.address.Zone == "new" {
+			return reply(http.StatusConflict, otherClusterBody)
+		}
+		timeouts <- nodeTimeout(r, timeLeft(ctx))
+		endAttempt()
+		return exchange{ctx: ctx}.hang()
+	})
+
+	_, mayLeave := searchAfterRefusal(ctx, s, "http://ids.test")
+
+	equal(t, mayLeave, false)
+	equal(t, receive(t, timeouts), time.Hour/4)
+}
+
 func TestSearchOfAClosedClientDoesNotLeaveTheCluster(t *testing.T) {
 	s := senderOfClusterA(t, "", func(context.Context, string, request) (response, *failure) {
 		return reply(http.StatusConflict, otherClusterBody)
 	})
-	s.lifetime = canceled()
+	s.lifetime = endedSilently{background}
 
 	_, mayLeave := searchAfterRefusal(background, s, "http://ids.test")
 
 	equal(t, mayLeave, false)
 }
+
+// endedSilently is a context that has ended, but lets the responses arrive first.
+type endedSilently struct{ context.Context }
+
+func (endedSilently) Err() error { return context.Canceled }

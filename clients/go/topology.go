@@ -119,7 +119,9 @@ func (t *topology) noteSuccess(node string) {
 func (t *topology) discover(node string) {
 	ctx, cancel := context.WithTimeout(t.sender.lifetime, t.timeout)
 	defer cancel()
-	received, failed := t.sender.attempt(ctx, node, clusterRequest, nil)
+	refresh := clusterRequest
+	refresh.callTimeout = t.timeout
+	received, failed := t.sender.attempt(ctx, node, refresh, nil)
 	if r := newReport(node, received, failed, t.fence.pinned); r.state == nodeMember && t.fence.allows(r.identity) {
 		t.learnMembers(r.clusterView)
 	}

@@ -37,6 +37,8 @@ type request struct {
 	key     string
 	// nodeTimeout limits the node's timeout, unless it is 0.
 	nodeTimeout time.Duration
+	// callTimeout is the time that the call had when it began. The requests of one refill share it.
+	callTimeout time.Duration
 	// isHedged is whether another attempt of the same request is in flight.
 	isHedged bool
 	// isOptional marks a request for a reserve, which must leave part of a rate quota to other requests.
