@@ -88,9 +88,11 @@ class NodeCheck(Case):
         wiped = self.wiped_node()
         healthy = self.node()
         wiped.other_faults[STATUS].extend([disconnect] * 100)
-        healthy.faults.append(say(problem(503, "no_leader", headers={"Retry-After": "60"})))
+        healthy.faults.append(say(problem(503, "no_leader")))
 
-        self.assertRaises(highwater.Fenced, self.client(wiped.address, healthy.address).lease, "photos")
+        grant = self.client(wiped.address, healthy.address).lease("photos")
+
+        self.assertEqual((grant.cluster, bool(wiped.leases)), ("c", True))
 
     @mock.patch.multiple(highwater, FIRST_SHARE=PATIENCE, CHECK_INTERVAL=0.0)
     def test_client_that_reached_a_minority_stops_when_other_nodes_disagree(self):
