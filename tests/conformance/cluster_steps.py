@@ -103,8 +103,16 @@ class ClusterSteps:
             time.sleep(0.1)
         self.do_granted_by("other")
 
+    def has_met_other(self) -> bool:
+        """On a busy machine, a hedge can end a call before the other cluster gets a request. Failures then lead to it."""
+        if not self.addresses.foreign.routes:
+            self.run.do_fault("drop_request", times=len(self.addresses.nodes))
+            self.do_granted_by("original")
+            self.run.do_heal()
+        return bool(self.addresses.foreign.routes)
+
     def do_spent_nothing(self) -> None:
         foreign = self.addresses.foreign
-        wait_until(lambda: foreign.routes)
+        wait_until(self.has_met_other)
         spent = [grant for grant in foreign.delivered_by_name[self.run.name] if self.grantor(grant[0]) == "other"]
         assert foreign.old_nodes or not spent, f"the other cluster has granted {spent}"
