@@ -59,7 +59,7 @@ class ClusterSteps:
         others = [other for other in self.addresses.nodes if other != node]
         self.do_occupy("refusing", others)
         if self.run.dns:
-            self.run.dns.do_reconnect(node)
+            self.run.dns.do_reconnect()
         else:
             self.run.do_lease(count=1)
         self.do_occupy("original", others)

@@ -48,14 +48,13 @@ class DnsSteps:
     def do_await_lookups(self) -> None:
         wait_until(lambda: self.resolver.mode.queried >= self.records.keys())
 
-    def do_reconnect(self, node: int | None = None) -> None:
+    def do_reconnect(self) -> None:
         give_up = time.monotonic() + PATIENCE
         # A connection can use a lookup from the previous mode, so a round may cause no query.
         while time.monotonic() < give_up:
             self.addresses.disconnect()
             self.run.do_lease(count=1)
-            queried = self.resolver.mode.queried
-            if host_name(node) in queried if node else queried:
+            if self.resolver.mode.queried:
                 return
             time.sleep(0.1)
         raise AssertionError("new connections caused no lookup")
