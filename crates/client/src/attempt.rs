@@ -1,9 +1,12 @@
 //! Sends a request to one node, and waits for its response until the call's deadline.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use highwater_common::connection::ConnectionFailure;
-use highwater_common::wire::{HEDGED_HEADER, KEY_HEADER, OPTIONAL_HEADER, ProblemFacts};
+use highwater_common::wire::{
+    CLUSTER_HEADER, HEDGED_HEADER, KEY_HEADER, OPTIONAL_HEADER, ProblemFacts,
+};
 use hyper_util::client::legacy::connect::CaptureConnection;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::{Instant, timeout_at};
@@ -13,6 +16,7 @@ use crate::connections::Connections;
 use crate::error::{Setback, SetbackReason};
 use crate::nodes::NodeUrl;
 use crate::request::Request;
+use crate::resolver::Source;
 use crate::response::{AttemptOutcome, classify_response};
 
 /// The shortest request timeout that a node accepts.
@@ -37,9 +41,17 @@ pub(crate) enum AttemptKind {
 pub(crate) struct Attempt<'a> {
     pub(crate) request: &'a Request,
     pub(crate) node: &'a NodeUrl,
+    /// The cluster to name in the request.
+    pub(crate) cluster: Option<&'a str>,
     pub(crate) authorization: Option<HeaderValue>,
     pub(crate) kind: AttemptKind,
     pub(crate) deadline: Instant,
+}
+
+/// The outcome of an attempt, and the source of its address.
+pub(crate) struct Reply {
+    pub(crate) outcome: AttemptOutcome,
+    pub(crate) source: Source,
 }
 
 impl Client {
@@ -49,26 +61,71 @@ impl Client {
         &self,
         attempt: &Attempt<'_>,
         facts: &mut ProblemFacts,
-    ) -> AttemptOutcome {
-        let connections = match self.state().connections() {
-            Ok(connections) => connections,
-            Err(error) => return AttemptOutcome::not_connected(error.to_string()),
-        };
-        let outcome = self.exchange(&connections, attempt, facts).await;
-        if !outcome.is_failed_lookup() {
-            return outcome;
+    ) -> Reply {
+        let resolver = &self.shared().resolver;
+        let host = attempt.node.host();
+        if attempt.cluster.is_none() && self.own_cluster().is_none() {
+            resolver.expire(host);
         }
-        match Box::pin(self.approve_last_address(attempt)).await {
-            Ok(()) => self.exchange(&connections, attempt, facts).await,
-            Err(reason) => AttemptOutcome::NotApplied {
-                reason,
-                retry_after: None,
-            },
+        let replacements = resolver.replacements();
+        let outcome = match self.state().connections() {
+            Ok(connections) => self.exchange(&connections, attempt, facts).await,
+            Err(error) => AttemptOutcome::not_connected(error.to_string()),
+        };
+        let source = resolver.source(host, replacements);
+        let outcome = match source {
+            Source::Answer => outcome,
+            Source::LastAddress => self.check_last_address(attempt, outcome),
+        };
+        Reply { outcome, source }
+    }
+
+    /// Sends the attempt to one address of its node, over a connection of its own.
+    pub(crate) async fn send_to_address(
+        &self,
+        address: SocketAddr,
+        attempt: &Attempt<'_>,
+        facts: &mut ProblemFacts,
+    ) -> AttemptOutcome {
+        match Connections::to_address(address, self.deadline, &self.shared().security) {
+            Ok(connections) => self.exchange(&connections, attempt, facts).await,
+            Err(error) => AttemptOutcome::not_connected(error.to_string()),
         }
     }
 
+    /// Makes the next attempt at this node use a new connection, and its next address first.
+    pub(crate) fn avoid_address(&self, node: &NodeUrl) {
+        let shared = self.shared();
+        shared.abandon_connections();
+        shared.resolver.rotate(node.host());
+    }
+
+    /// Names DNS in a failure at a last address, and keeps another service there from ending the
+    /// call.
+    fn check_last_address(&self, attempt: &Attempt<'_>, outcome: AttemptOutcome) -> AttemptOutcome {
+        let detail = match &outcome {
+            AttemptOutcome::Success(response) if !response.is_answer_to(attempt.request) => {
+                self.avoid_address(attempt.node);
+                "another server responds there"
+            }
+            AttemptOutcome::NotApplied { reason, .. } | AttemptOutcome::Unknown { reason, .. } => {
+                match reason {
+                    SetbackReason::NotConnected { cause } if !names_dns(cause) => cause,
+                    SetbackReason::Foreign { .. } => {
+                        self.avoid_address(attempt.node);
+                        return outcome;
+                    }
+                    _ => return outcome,
+                }
+            }
+            AttemptOutcome::Success(_) | AttemptOutcome::Rejected(_) => return outcome,
+        };
+        let cause = ConnectionFailure::NotAtLastAddress.message();
+        AttemptOutcome::not_connected(format!("{cause}: {detail}"))
+    }
+
     /// Sends the attempt once, over one of these connections.
-    pub(crate) async fn exchange(
+    async fn exchange(
         &self,
         connections: &Connections,
         attempt: &Attempt<'_>,
@@ -90,6 +147,9 @@ impl Client {
         let mut builder = connections
             .request(request.method.clone(), url)
             .header(HEDGED_HEADER, hedged);
+        if let Some(cluster) = attempt.cluster {
+            builder = builder.header(CLUSTER_HEADER, cluster);
+        }
         if request.is_optional() {
             builder = builder.header(OPTIONAL_HEADER, "true");
         }
@@ -148,4 +208,12 @@ impl Client {
         };
         Setback { node, reason }
     }
+}
+
+fn names_dns(cause: &str) -> bool {
+    use ConnectionFailure as F;
+    matches!(
+        F::from_message(cause),
+        Some(F::UnknownHost | F::LookupTimedOut | F::NotAtLastAddress)
+    )
 }

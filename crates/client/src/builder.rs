@@ -212,7 +212,7 @@ impl ClientBuilder {
             on_retry: self.on_retry,
             handles: Registry::default(),
             slots: Slots::default(),
-            pool_generation: AtomicU64::default(),
+            abandoned_pools: AtomicU64::default(),
         };
         Ok(Client {
             state: Arc::new(PerProcess::new(State::new(Arc::new(shared), deadline)?)),

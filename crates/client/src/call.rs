@@ -21,11 +21,12 @@ use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, UNAUTHENTICATED};
 use crate::error::{ClientError, Setback, SetbackReason};
 use crate::failed_attempts::{AttemptTime, FailedAttempts, is_timeout};
 use crate::hedging::InFlight;
-use crate::nodes::{Candidate, Rotation};
+use crate::nodes::{Candidate, NodeList, Rotation};
 use crate::request::{Effect, Request};
 use crate::response::{AttemptOutcome, ChangeStatus, SuccessResponse};
+use crate::state::Shared;
 use crate::stragglers::RoundTrip;
-use crate::{Client, LOG_TARGET};
+use crate::{Client, LOG_TARGET, NodeUrl};
 
 /// The time that is enough for a healthy node, however long the deadline is.
 const AMPLE_TIME: Duration = Duration::from_millis(500);
@@ -87,6 +88,7 @@ impl Client {
             Box::pin(self.check_cluster(deadline)).await?;
         }
         let known = shared.nodes.usable();
+        self.prefer_answers_from_dns(&known);
         let mut call = Call {
             client: self,
             request: &request,
@@ -100,6 +102,23 @@ impl Client {
             no_change: None,
         };
         call.run(facts).await
+    }
+
+    /// Starts the next call at the node to which DNS points, so that the client leaves the old
+    /// cluster after a switch.
+    fn prefer_answers_from_dns(&self, known: &NodeList) {
+        let Shared {
+            nodes, resolver, ..
+        } = self.shared();
+        let is_confirmed =
+            |node: &&NodeUrl| resolver.has_late_confirmation(node) && nodes.is_configured(node);
+        if let Some(confirmed) = known.iter().find(is_confirmed) {
+            nodes.prefer(confirmed);
+        } else if resolver.has_failed(nodes.preferred(known).host())
+            && let Some(resolving) = known.iter().find(|node| resolver.has_answer(node.host()))
+        {
+            nodes.prefer(resolving);
+        }
     }
 }
 
@@ -241,17 +260,24 @@ impl<'a> Call<'a> {
         } else {
             AttemptTime::Enough
         };
-        let attempt = Attempt {
-            request: self.request,
-            node: candidate.url,
-            authorization: shared.credentials.authorization(),
-            kind: self.in_flight.next_kind(),
-            deadline: self.deadline,
-        };
+        let request = self.request;
+        let authorization = shared.credentials.authorization();
+        let kind = self.in_flight.next_kind();
+        let deadline = self.deadline;
+        let failed = self.failed_nodes(sent);
         self.in_flight.start(candidate.url, async move {
+            let cluster = client.own_cluster();
+            let attempt = Attempt {
+                request,
+                node: candidate.url,
+                cluster: cluster.as_deref(),
+                authorization,
+                kind,
+                deadline,
+            };
             let mut facts = ProblemFacts::default();
             let outcome = match client.check_node(&attempt).await {
-                Ok(()) => client.send_attempt(&attempt, &mut facts).await,
+                Ok(()) => (client.send_to_own_cluster(&attempt, &failed, &mut facts)).await,
                 Err(reason) => AttemptOutcome::NotApplied {
                     reason,
                     retry_after: None,
@@ -266,6 +292,15 @@ impl<'a> Call<'a> {
                 facts,
             }
         });
+    }
+
+    /// Returns the nodes at which an attempt has failed, or is still unanswered in the second half
+    /// of the deadline.
+    fn failed_nodes(&self, now: Instant) -> Vec<&'a NodeUrl> {
+        let is_late = now + self.client.deadline / 2 > self.deadline;
+        let failed = (self.rotation.candidates())
+            .filter(|node| node.is_retry() || (is_late && self.in_flight.has_attempt_at(node.url)));
+        failed.map(|node| node.url).collect()
     }
 
     /// Makes later attempts try another address of the host first.

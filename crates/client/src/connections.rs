@@ -24,7 +24,6 @@ use rustls::client::Resumption;
 
 use crate::BuildError;
 use crate::connector::{Addresses, Connector};
-use crate::hedging::hedging_delay;
 use crate::resolver::Resolver;
 use crate::transport::SendError;
 
@@ -106,10 +105,7 @@ impl Connections {
         security: &Security,
         resolver: &Resolver,
     ) -> Result<Self, BuildError> {
-        let addresses = Addresses::Resolved {
-            resolver: resolver.clone(),
-            refresh_wait: hedging_delay(deadline) / 4,
-        };
+        let addresses = Addresses::Resolved(resolver.clone());
         Self::with_idle(IDLE_CONNECTIONS_MAX, deadline, security, addresses)
     }
 
@@ -128,10 +124,7 @@ impl Connections {
     /// # Errors
     /// [`BuildError::Http`] if the HTTP client cannot be built.
     pub fn without_keep_alive(deadline: Duration, security: &Security) -> Result<Self, BuildError> {
-        let addresses = Addresses::Resolved {
-            resolver: Resolver::default(),
-            refresh_wait: deadline,
-        };
+        let addresses = Addresses::Resolved(Resolver::default());
         Self::with_idle(0, deadline, security, addresses)
     }
 

@@ -62,12 +62,13 @@ impl Client {
         let attempt = Attempt {
             request: &request,
             node: &url,
+            cluster: None,
             authorization: None,
             kind: AttemptKind::Lone,
             deadline: Instant::now() + self.deadline.min(PROBE_TIME),
         };
         let facts = &mut ProblemFacts::default();
-        match self.send_attempt(&attempt, facts).await {
+        match self.send_attempt(&attempt, facts).await.outcome {
             AttemptOutcome::Success(response) => response.node_id() == Some(cluster.node),
             _ => false,
         }

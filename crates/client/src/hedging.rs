@@ -26,6 +26,11 @@ pub(crate) fn hedging_delay(time_limit: Duration) -> Duration {
     HEDGING_DELAY_MAX.min(time_limit / 3)
 }
 
+/// Returns how long a connection waits for a lookup before it uses the last addresses.
+pub(crate) fn refresh_wait(time_limit: Duration) -> Duration {
+    hedging_delay(time_limit) / 4
+}
+
 /// The unanswered attempts of one call, oldest first. Dropping them closes their connections.
 pub(crate) struct InFlight<'a, T> {
     delay: Duration,

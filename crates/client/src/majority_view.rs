@@ -100,16 +100,18 @@ impl Client {
         deadline: Instant,
     ) -> Option<(NodeUrl, SuccessResponse)> {
         let request = Request::new(Method::GET, path, Effect::None);
+        let cluster = self.own_cluster();
         let attempt = Attempt {
             request: &request,
             node: &node,
+            cluster: cluster.as_deref(),
             authorization: self.shared().credentials.authorization(),
             kind: AttemptKind::Lone,
             deadline,
         };
         self.check_node(&attempt).await.ok()?;
         let facts = &mut ProblemFacts::default();
-        match self.send_attempt(&attempt, facts).await {
+        match self.send_attempt(&attempt, facts).await.outcome {
             AttemptOutcome::Success(response) => Some((node, response)),
             _ => None,
         }

@@ -248,6 +248,12 @@ impl Nodes {
         }
     }
 
+    /// Returns the node at which the next call begins.
+    pub(crate) fn preferred<'a>(&self, known: &'a NodeList) -> &'a NodeUrl {
+        let index = self.begin.load(Ordering::Relaxed) % (known.rest.len() + 1);
+        known.iter().nth(index).unwrap_or(&known.first)
+    }
+
     /// Returns the configured nodes, followed by the learned ones.
     pub(crate) fn known(&self) -> Arc<NodeList> {
         let known = self.known.read().ignore_poison();
@@ -378,6 +384,10 @@ impl<'a> Rotation<'a> {
             }
         };
         self.others.iter().fold(self.head, first)
+    }
+
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = &Candidate<'a>> {
+        std::iter::once(&self.head).chain(&self.others)
     }
 
     /// Returns whether there is another node to try.

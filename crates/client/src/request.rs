@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use highwater_common::sequence::RangeCount;
+use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{Problem, ProblemCode, ProblemFacts, Urgency};
 use reqwest::Method;
 use serde::Serialize;
@@ -12,6 +12,9 @@ use crate::failed_attempts::LastErrorResponse;
 use crate::nodes::Candidate;
 use crate::response::SuccessResponse;
 use crate::{IdempotencyKey, to_json};
+
+/// The route of the cluster's status, which any token may read.
+pub(crate) const STATUS_PATH: &str = "/v1/cluster";
 
 /// The effect of sending a request twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -176,6 +179,16 @@ impl Request {
     pub(crate) fn with_urgency(mut self, urgency: Urgency) -> Self {
         self.urgency = urgency;
         self
+    }
+
+    pub(crate) fn is_lease(&self) -> bool {
+        self.method == Method::POST && self.path.ends_with("/leases")
+    }
+
+    /// Returns the sequence that the path names.
+    pub(crate) fn sequence(&self) -> Option<SequenceName> {
+        let rest = self.path.strip_prefix("/v1/sequences/")?;
+        rest.split('/').next()?.parse().ok()
     }
 
     pub(crate) fn reports_no_change(&self, response: &SuccessResponse) -> bool {

@@ -3,11 +3,12 @@
 //! Each host has at most one lookup in flight. It runs on its own thread, because a tokio runtime
 //! waits for its blocking tasks at shutdown, and the system's resolver cannot be cancelled.
 //!
-//! If a lookup fails or is slow, a connection gets the last addresses only after `last_address` has
-//! approved them. A node's resolver has no such step, and cannot be copied into a forked child.
+//! A node has a resolver of its own, which cannot be copied into a forked child.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -18,19 +19,24 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long the result of a lookup or a probe serves further connections. It limits the requests of
-/// a burst of attempts, and is short so that address changes are followed.
+use crate::NodeUrl;
+
+/// How long the result of a lookup serves further connections. It limits the lookups of a burst of
+/// attempts, and is short so that address changes are followed.
 const RESULT_LIFETIME: Duration = Duration::from_secs(1);
+/// The greatest age of last addresses for a client that has no cluster to name in its requests.
+/// Test: `client_that_knows_no_cluster_uses_only_recent_addresses`.
+pub(crate) const UNNAMED_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// A client's lookups. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Resolver(Arc<Mutex<BTreeMap<String, Host>>>);
+pub(crate) struct Resolver(Arc<Shared>);
 
-/// Addresses, and the time at which they were found or approved.
-#[derive(Debug, Clone)]
-pub(crate) struct Found {
-    pub(crate) addresses: Vec<SocketAddr>,
-    pub(crate) at: Instant,
+#[derive(Debug, Default)]
+struct Shared {
+    hosts: Mutex<BTreeMap<String, Host>>,
+    /// The number of answers that have replaced last addresses which were in use.
+    replacements: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -39,29 +45,71 @@ struct Host {
     lookup: Option<Lookup>,
     /// The result of the latest successful lookup.
     last: Option<Found>,
-    /// The last addresses that connections may use, by port. Each port can lead to another cluster.
-    approved: BTreeMap<u16, Found>,
-    /// The start of the latest probe, by port, if it has found a node that may be of another cluster.
-    disputes: BTreeMap<u16, Instant>,
-    /// The number of attempts that got no response in time. Each one moves another address to the front.
-    timeouts: usize,
+    /// Whether a lookup has failed since `last`.
+    has_failed: bool,
+    /// Whether a connection has used `last` in place of a new answer.
+    is_last_in_use: bool,
+    /// The time since which each port has led to another cluster, until DNS confirms the name.
+    refusals: BTreeMap<u16, Instant>,
+    /// The number of addresses that have failed. Each one moves another address to the front.
+    rotations: usize,
+}
+
+/// The result of a lookup, and its time. It has no addresses if the lookup has failed.
+#[derive(Debug, Clone)]
+struct Found {
+    addresses: Vec<SocketAddr>,
+    at: Instant,
 }
 
 #[derive(Debug, Clone)]
-struct Lookup {
+pub(crate) struct Lookup {
     started: Instant,
-    /// `None` while the lookup is in flight. It has no addresses if the lookup has failed.
+    /// `None` while the lookup is in flight.
     result: watch::Receiver<Option<Found>>,
+}
+
+/// Where the address of a connection came from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// A current answer from DNS, or the URL itself.
+    Answer,
+    LastAddress,
+}
+
+/// The addresses for a new connection.
+#[derive(Debug)]
+pub(crate) struct Resolved {
+    pub(crate) addresses: Vec<SocketAddr>,
+    /// The lookup in whose place these are the last addresses.
+    bypassed: Option<Lookup>,
+}
+
+impl Resolved {
+    /// Returns once a late answer lacks one of these addresses.
+    pub(crate) async fn replacement(&self) -> Vec<SocketAddr> {
+        if let Some(lookup) = self.bypassed.clone()
+            && let Ok(answer) = lookup.addresses().await
+            && replaces(&answer, &self.addresses)
+        {
+            return answer;
+        }
+        pending().await
+    }
+}
+
+fn replaces(answer: &[SocketAddr], last: &[SocketAddr]) -> bool {
+    last.iter().any(|address| !answer.contains(address))
+}
+
+fn ip_address(name: &str) -> Option<IpAddr> {
+    name.trim_matches(['[', ']']).parse().ok()
 }
 
 impl Found {
     fn now(addresses: Vec<SocketAddr>) -> Self {
         let at = Instant::now();
         Self { addresses, at }
-    }
-
-    fn is_recent(&self) -> bool {
-        self.at.elapsed() < RESULT_LIFETIME
     }
 }
 
@@ -73,18 +121,36 @@ impl Lookup {
         let addresses = addresses.filter(|addresses| !addresses.is_empty());
         addresses.ok_or(LookupFault::NotFound)
     }
+
+    /// Waits for the end of the lookup, but only until `wait` after its start.
+    async fn addresses_within(self, wait: Duration) -> Result<Vec<SocketAddr>, LookupFault> {
+        let left = wait.saturating_sub(self.started.elapsed());
+        let found = timeout(left, self.addresses()).await;
+        found.unwrap_or(Err(LookupFault::Slow))
+    }
+}
+
+impl Host {
+    /// Returns the fault of the latest lookup, if it has failed or is in flight.
+    fn fault(&self) -> Option<ConnectionFailure> {
+        match &*self.lookup.as_ref()?.result.borrow() {
+            None => Some(ConnectionFailure::LookupTimedOut),
+            Some(found) if found.addresses.is_empty() => Some(ConnectionFailure::UnknownHost),
+            Some(_) => None,
+        }
+    }
 }
 
 impl Resolver {
     fn hosts(&self) -> MutexGuard<'_, BTreeMap<String, Host>> {
-        self.0.lock().ignore_poison()
+        self.0.hosts.lock().ignore_poison()
     }
 
     /// Returns a forked child's resolver, which has only the last addresses. Never blocks: it is
     /// empty if another thread held the lock at the fork.
     pub(crate) fn after_fork(&self) -> Self {
         let child = Self::default();
-        if let Ok(hosts) = self.0.try_lock() {
+        if let Ok(hosts) = self.0.hosts.try_lock() {
             for (name, host) in hosts.iter() {
                 let last = host.last.clone();
                 child.hosts().entry(name.clone()).or_default().last = last;
@@ -98,71 +164,130 @@ impl Resolver {
     pub(crate) async fn resolve(
         &self,
         name: &str,
-        port: u16,
         refresh_wait: Duration,
-    ) -> Result<Vec<SocketAddr>, LookupError> {
-        let lookup = self.lookup(name);
-        let found = if self.last_addresses(name).is_some() {
-            let wait = refresh_wait.saturating_sub(lookup.started.elapsed());
-            let found = timeout(wait, lookup.addresses()).await;
-            found.unwrap_or(Err(LookupFault::Slow))
+    ) -> Result<Resolved, LookupError> {
+        if let Some(address) = ip_address(name) {
+            return Ok(Resolved {
+                addresses: vec![(address, 0).into()],
+                bypassed: None,
+            });
+        }
+        let lookup = self.lookup(name, None);
+        let has_last = self.hosts().get(name).is_some_and(|it| it.last.is_some());
+        let found = if has_last {
+            lookup.clone().addresses_within(refresh_wait).await
         } else {
-            lookup.addresses().await
+            lookup.clone().addresses().await
         };
         let mut hosts = self.hosts();
         let host = hosts.entry(name.to_owned()).or_default();
-        let approved = host.approved.get(&port).filter(|found| found.is_recent());
-        let mut addresses = match (found, approved) {
-            (Ok(addresses), _) => {
-                host.disputes.remove(&port);
-                addresses
+        let mut resolved = match (found, &host.last) {
+            (Ok(addresses), _) => Resolved {
+                addresses,
+                bypassed: None,
+            },
+            (Err(_), Some(last)) => {
+                host.is_last_in_use = true;
+                Resolved {
+                    addresses: last.addresses.clone(),
+                    bypassed: Some(lookup),
+                }
             }
-            (Err(_), Some(approved)) => approved.addresses.clone(),
             (Err(fault), None) => {
                 let name = name.to_owned();
                 return Err(LookupError { name, fault });
             }
         };
-        let first = host.timeouts.checked_rem(addresses.len());
-        addresses.rotate_left(first.unwrap_or(0));
-        Ok(addresses)
-    }
-
-    /// Waits until the host's lookup has ended.
-    pub(crate) async fn wait_for_lookup(&self, name: &str) {
-        drop(self.lookup(name).addresses().await);
+        let first = host.rotations.checked_rem(resolved.addresses.len());
+        resolved.addresses.rotate_left(first.unwrap_or(0));
+        Ok(resolved)
     }
 
     /// Looks up these hosts in the background, and forgets all others.
     pub(crate) fn refresh(&self, names: &[&str]) {
         self.hosts().retain(|name, _| names.contains(&&**name));
-        for name in names {
-            if name.trim_matches(['[', ']']).parse::<IpAddr>().is_err() {
-                self.lookup(name);
+        for name in names.iter().filter(|name| ip_address(name).is_none()) {
+            self.lookup(name, None);
+        }
+    }
+
+    /// Drops the host's last addresses if they are too old for a client that knows no cluster.
+    pub(crate) fn expire(&self, name: &str) {
+        if let Some(host) = self.hosts().get_mut(name) {
+            host.last
+                .take_if(|last| last.at.elapsed() > UNNAMED_AGE_MAX);
+        }
+    }
+
+    /// Returns a number that rises whenever the connections to last addresses become outdated.
+    pub(crate) fn replacements(&self) -> u64 {
+        self.0.replacements.load(Ordering::Relaxed)
+    }
+
+    /// Returns the source of the address for an attempt that began at these `replacements`.
+    pub(crate) fn source(&self, name: &str, replacements: u64) -> Source {
+        let hosts = self.hosts();
+        match hosts.get(name) {
+            Some(host) if host.is_last_in_use || self.replacements() != replacements => {
+                Source::LastAddress
             }
+            _ => Source::Answer,
         }
     }
 
-    pub(crate) fn last_addresses(&self, name: &str) -> Option<Found> {
-        self.hosts().get(name)?.last.clone()
-    }
-
-    /// Lets the next connections to this port use `addresses` if the lookup fails or is slow.
-    pub(crate) fn approve(&self, name: &str, port: u16, addresses: Vec<SocketAddr>) {
-        if let Some(host) = self.hosts().get_mut(name) {
-            host.approved.insert(port, Found::now(addresses));
+    /// Returns whether a lookup has succeeded since the node began to refuse requests, which is now
+    /// unless it has done so `earlier`. The answer may also arrive after this call.
+    pub(crate) async fn confirm(
+        &self,
+        node: &NodeUrl,
+        earlier: Option<Instant>,
+        refresh_wait: Duration,
+    ) -> bool {
+        let lookup = self.record_refusal(node, earlier);
+        if !self.has_late_confirmation(node) {
+            drop(lookup.addresses_within(refresh_wait).await);
         }
-    }
-
-    pub(crate) fn disputed_at(&self, name: &str, port: u16) -> Option<Instant> {
-        self.hosts().get(name)?.disputes.get(&port).copied()
-    }
-
-    pub(crate) fn set_dispute(&self, name: &str, port: u16, at: Option<Instant>) {
-        if let Some(host) = self.hosts().get_mut(name) {
-            host.disputes.remove(&port);
-            host.disputes.extend(at.map(|at| (port, at)));
+        let is_confirmed = self.has_late_confirmation(node);
+        if is_confirmed {
+            self.take_refusal(node);
         }
+        is_confirmed
+    }
+
+    /// Records when the node began to refuse requests, and returns a lookup that ends later.
+    pub(crate) fn record_refusal(&self, node: &NodeUrl, earlier: Option<Instant>) -> Lookup {
+        let since = earlier.unwrap_or_else(Instant::now);
+        let mut hosts = self.hosts();
+        let host = hosts.entry(node.host().to_owned()).or_default();
+        let recorded = host.refusals.entry(node.port()).or_insert(since);
+        *recorded = since.min(*recorded);
+        drop(hosts);
+        self.lookup(node.host(), Some(since))
+    }
+
+    /// Removes and returns the time that [`Resolver::record_refusal`] has recorded.
+    pub(crate) fn take_refusal(&self, node: &NodeUrl) -> Option<Instant> {
+        let mut hosts = self.hosts();
+        hosts.get_mut(node.host())?.refusals.remove(&node.port())
+    }
+
+    /// Returns whether DNS has confirmed the node's name since its last attempt was refused.
+    pub(crate) fn has_late_confirmation(&self, node: &NodeUrl) -> bool {
+        self.hosts().get(node.host()).is_some_and(|host| {
+            let times = host.refusals.get(&node.port()).zip(host.last.as_ref());
+            times.is_some_and(|(since, last)| last.at > *since)
+        })
+    }
+
+    /// Returns whether the latest lookup that has ended has failed.
+    pub(crate) fn has_failed(&self, name: &str) -> bool {
+        self.hosts().get(name).is_some_and(|host| host.has_failed)
+    }
+
+    /// Returns whether the latest lookup has succeeded.
+    pub(crate) fn has_answer(&self, name: &str) -> bool {
+        let is_answered = |host: &Host| host.lookup.is_some() && host.fault().is_none();
+        self.hosts().get(name).is_some_and(is_answered)
     }
 
     /// Returns the cause to report for a host that has not responded, if its latest lookup has
@@ -170,30 +295,30 @@ impl Resolver {
     pub(crate) fn failure(&self, name: &str) -> Option<ConnectionFailure> {
         let hosts = self.hosts();
         let host = hosts.get(name)?;
-        let failure = match &*host.lookup.as_ref()?.result.borrow() {
-            None => ConnectionFailure::LookupTimedOut,
-            Some(found) if found.addresses.is_empty() => ConnectionFailure::UnknownHost,
-            Some(_) => return None,
-        };
+        let fault = host.fault()?;
         if host.last.is_some() {
             return Some(ConnectionFailure::NotAtLastAddress);
         }
-        Some(failure)
+        Some(fault)
     }
 
     /// Makes new connections to the host start with its next address.
     pub(crate) fn rotate(&self, name: &str) {
         if let Some(host) = self.hosts().get_mut(name) {
-            host.timeouts = host.timeouts.wrapping_add(1);
+            host.rotations = host.rotations.wrapping_add(1);
         }
     }
 
-    /// Returns the host's lookup that is in flight or has just ended, or else starts one.
-    fn lookup(&self, name: &str) -> Lookup {
+    /// Returns the host's lookup that is in flight, or has just ended and not before `after`.
+    /// Otherwise starts one.
+    fn lookup(&self, name: &str, after: Option<Instant>) -> Lookup {
         let mut hosts = self.hosts();
         let host = hosts.entry(name.to_owned()).or_default();
+        let is_usable = |found: &Found| {
+            found.at.elapsed() < RESULT_LIFETIME && after.is_none_or(|after| found.at > after)
+        };
         if let Some(lookup) = &host.lookup
-            && (lookup.result.borrow().as_ref()).is_none_or(Found::is_recent)
+            && (lookup.result.borrow().as_ref()).is_none_or(is_usable)
         {
             return lookup.clone();
         }
@@ -216,13 +341,23 @@ impl Resolver {
     }
 
     fn finish_lookup(&self, name: &str, result: &watch::Sender<Option<Found>>, found: Found) {
-        if !found.addresses.is_empty()
-            && let Some(host) = self.hosts().get_mut(name)
-        {
-            host.last = Some(found.clone());
-            host.approved.clear();
+        if let Some(host) = self.hosts().get_mut(name) {
+            host.has_failed = found.addresses.is_empty();
+            if !host.has_failed {
+                self.record_answer(host, found.clone());
+            }
         }
         result.send_replace(Some(found));
+    }
+
+    fn record_answer(&self, host: &mut Host, answer: Found) {
+        // Other connections stay, because DNS may return another subset of the addresses each time.
+        let last = host.last.as_ref().filter(|_| host.is_last_in_use);
+        if last.is_some_and(|last| replaces(&answer.addresses, &last.addresses)) {
+            self.0.replacements.fetch_add(1, Ordering::Relaxed);
+        }
+        host.is_last_in_use = false;
+        host.last = Some(answer);
     }
 }
 

@@ -14,10 +14,11 @@ use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 
 use crate::error::{ClientError, Setback, SetbackReason};
 use crate::nodes::{Candidate, NodeUrl};
-use crate::request::{Effect, ResponseMode};
+use crate::request::{Effect, Request, ResponseMode};
 use crate::transport::SendError;
 
 /// The largest response body that the client buffers. A larger one is rejected.
@@ -53,21 +54,6 @@ impl AttemptOutcome {
             reason: SetbackReason::NotConnected { cause },
             retry_after: None,
         }
-    }
-
-    /// Returns whether the attempt had no connection because a DNS lookup failed or was slow.
-    pub(crate) fn is_failed_lookup(&self) -> bool {
-        let Self::NotApplied {
-            reason: SetbackReason::NotConnected { cause },
-            ..
-        } = self
-        else {
-            return false;
-        };
-        matches!(
-            ConnectionFailure::from_message(cause),
-            Some(ConnectionFailure::UnknownHost | ConnectionFailure::LookupTimedOut)
-        )
     }
 
     /// Returns whether the node responded with a problem document.
@@ -130,9 +116,36 @@ enum ResponseBody {
     Streaming(Response),
 }
 
+/// The fields in which a grant, a list of grants and a status name their cluster.
+#[derive(Deserialize)]
+struct Origin<'a> {
+    cluster: Option<&'a str>,
+    #[serde(borrow, default)]
+    grants: Vec<Self>,
+}
+
 impl SuccessResponse {
     pub(crate) fn status(&self) -> StatusCode {
         self.status
+    }
+
+    /// Returns the cluster that has sent this grant or status.
+    pub(crate) fn cluster(&self) -> Option<&str> {
+        let origin: Origin<'_> = self.peek_body()?;
+        origin.grants.first().unwrap_or(&origin).cluster
+    }
+
+    /// Returns false if this is certainly not a node's response to the request.
+    pub(crate) fn is_answer_to(&self, request: &Request) -> bool {
+        if request.is_lease() {
+            return self.cluster().is_some();
+        }
+        if self.node_id.is_some() || matches!(self.content, ResponseBody::Streaming(_)) {
+            return true;
+        }
+        // A proxy may have removed the header.
+        let body = self.peek_body::<Map<String, Value>>();
+        body.is_some_and(|body| request.sequence().is_none() || body.contains_key("sequence"))
     }
 
     /// Returns the node's id from the `Highwater-Node` header.
@@ -165,7 +178,7 @@ impl SuccessResponse {
     }
 
     /// Deserializes the body without consuming the response.
-    pub(crate) fn peek_body<B: DeserializeOwned>(&self) -> Option<B> {
+    pub(crate) fn peek_body<'a, B: Deserialize<'a>>(&'a self) -> Option<B> {
         match &self.content {
             ResponseBody::Buffered(body) => serde_json::from_slice(body).ok(),
             ResponseBody::Streaming(_) => None,

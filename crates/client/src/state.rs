@@ -34,8 +34,8 @@ pub(crate) struct Shared {
     pub(crate) on_retry: Option<fn(&Setback)>,
     pub(crate) handles: Registry,
     pub(crate) slots: Slots,
-    /// Connections that were opened under an earlier value are not used again.
-    pub(crate) pool_generation: AtomicU64,
+    /// The number of calls to [`Shared::abandon_connections`].
+    pub(crate) abandoned_pools: AtomicU64,
 }
 
 impl Shared {
@@ -48,7 +48,12 @@ impl Shared {
 
     /// Makes later requests open new connections, which no copy of this process shares.
     pub(crate) fn abandon_connections(&self) {
-        self.pool_generation.fetch_add(1, Ordering::Relaxed);
+        self.abandoned_pools.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Connections that were opened under an earlier value are not used again.
+    fn pool_generation(&self) -> u64 {
+        self.abandoned_pools.load(Ordering::Relaxed) + self.resolver.replacements()
     }
 }
 
@@ -82,7 +87,7 @@ impl State {
     /// Returns the pools of the current generation, and creates them if necessary.
     pub(crate) fn connections(&self) -> Result<Connections, BuildError> {
         let mut pools = self.pools.lock().ignore_poison();
-        let current = self.shared.pool_generation.load(Ordering::Relaxed);
+        let current = self.shared.pool_generation();
         if let Some(pools) = &*pools
             && pools.generation == current
         {
@@ -123,7 +128,7 @@ impl State {
             on_retry: parent.on_retry,
             handles: Registry::default(),
             slots: Slots::default(),
-            pool_generation: AtomicU64::default(),
+            abandoned_pools: AtomicU64::default(),
         };
         Self::without_pools(Arc::new(shared), self.deadline)
     }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::attempt::{Attempt, AttemptKind};
 use crate::hedging::Sent;
-use crate::request::{Effect, Request};
+use crate::request::{Effect, Request, STATUS_PATH};
 use crate::response::AttemptOutcome;
 use crate::{Client, NodeUrl, SetbackReason};
 
@@ -55,17 +55,19 @@ impl Client {
 
     /// Requests the cluster's status, which a node returns without waiting for a disk.
     async fn poll_health(&self, node: &NodeUrl, deadline: Instant) -> bool {
-        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
+        let request = Request::new(Method::GET, STATUS_PATH.to_owned(), Effect::None)
             .with_node_timeout(PEER_TIMEOUT);
+        let cluster = self.own_cluster();
         let attempt = Attempt {
             request: &request,
             node,
+            cluster: cluster.as_deref(),
             authorization: self.shared().credentials.authorization(),
             kind: AttemptKind::Lone,
             deadline,
         };
         let facts = &mut ProblemFacts::default();
-        match self.send_attempt(&attempt, facts).await {
+        match self.send_attempt(&attempt, facts).await.outcome {
             AttemptOutcome::Success(response) => {
                 let status = response.peek_body::<ClusterBody>();
                 status.is_none_or(|status| can_commit(node, &status.members))

@@ -43,6 +43,7 @@ failures! {
     UnknownHost = "the host name does not resolve in DNS",
     LookupTimedOut = "the DNS lookup timed out",
     NotAtLastAddress = "its DNS lookup fails or is slow, and its last known address fails too",
+    OtherCluster = "its address leads to another cluster",
     TimedOut = "the connection timed out",
     NoRoute = "no route to the host",
     NoResponse = "it sent no HTTP response",

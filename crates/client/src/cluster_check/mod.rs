@@ -24,8 +24,7 @@ use crate::attempt::{ATTEMPT_TIME_MIN, Attempt};
 use crate::fence::{Fence, ReportedBy};
 use crate::request::Effect;
 use crate::{Client, ClientError, NodeUrl, SetbackReason};
-use probe::Report;
-pub(crate) use probe::{Identity, identity_request};
+use probe::{Identity, Report};
 
 /// Lets concurrent calls share one check. Holds the last failure and its time.
 pub(crate) type CheckLock = tokio::sync::Mutex<Option<(Instant, ClientError)>>;
@@ -292,6 +291,6 @@ fn select<'a>(
     }
 }
 
-fn mismatch(detail: String, hint: &str) -> Box<Problem> {
+pub(crate) fn mismatch(detail: String, hint: &str) -> Box<Problem> {
     Box::new(ProblemCode::ClusterMismatch.problem(detail, hint))
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use highwater_common::connection::ConnectionFailure;
 use highwater_common::wire::{Problem, ProblemFacts};
 use reqwest::Method;
 use serde::Deserialize;
@@ -11,7 +12,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, AttemptKind, NODE_TIMEOUT_MIN, UNAUTHENTICATED};
 use crate::hedging::InFlight;
 use crate::nodes::backoff;
-use crate::request::{Effect, Request};
+use crate::request::{Effect, Request, STATUS_PATH};
+use crate::resolver::Source;
 use crate::response::AttemptOutcome;
 use crate::{Client, ClientError, NodeUrl, Setback, SetbackReason};
 
@@ -26,8 +28,8 @@ const WAIT_WITH_MAJORITY_MAX: Duration = Duration::from_millis(250);
 
 /// The part of `GET /v1/cluster` that identifies a cluster.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Identity {
-    pub(crate) cluster: String,
+pub(super) struct Identity {
+    pub(super) cluster: String,
     pub(super) epoch: u64,
     restore_wait: Option<String>,
 }
@@ -37,13 +39,6 @@ impl Identity {
     pub(super) fn is_waiting_restore(&self) -> bool {
         self.restore_wait.is_some()
     }
-}
-
-/// Returns the request for a node's [`Identity`]. Any token may read this route. The node reports
-/// its own cluster id even if its peers do not respond in time.
-pub(crate) fn identity_request() -> Request {
-    Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None)
-        .with_node_timeout(NODE_TIMEOUT_MIN)
 }
 
 /// The latest result from one node.
@@ -77,6 +72,19 @@ impl Report {
 
     fn is_failure(&self) -> bool {
         matches!(self, Self::Busy(_) | Self::Down(_))
+    }
+
+    /// Returns the sign that the node belongs to another cluster than `own`.
+    fn objection(&self, own: &str) -> Option<SetbackReason> {
+        match self {
+            Self::Member(Identity { cluster, .. }) if cluster != own => {
+                let failure = ConnectionFailure::NotAtLastAddress.message();
+                let cause = format!("{failure}: it belongs to cluster {cluster}");
+                Some(SetbackReason::NotConnected { cause })
+            }
+            Self::Unauthenticated(problem) => Some(SetbackReason::Problem(problem.clone())),
+            _ => None,
+        }
     }
 
     fn from_failure(reason: SetbackReason) -> Self {
@@ -198,18 +206,25 @@ impl Client {
         kind: AttemptKind,
         deadline: Instant,
     ) -> Report {
-        let request = identity_request();
+        // The node reports its own cluster id even if its peers do not respond in time.
+        let request = Request::new(Method::GET, STATUS_PATH.to_owned(), Effect::None)
+            .with_node_timeout(NODE_TIMEOUT_MIN);
         let credentials = &self.shared().credentials;
         let attempt = Attempt {
             request: &request,
             node,
+            cluster: None,
             authorization: credentials.authorization(),
             kind,
             deadline,
         };
         let sent_token = attempt.authorization.as_ref();
         let facts = &mut ProblemFacts::default();
-        match self.send_attempt(&attempt, facts).await {
+        let resolver = &self.shared().resolver;
+        let is_confirmed = resolver.has_late_confirmation(node);
+        let earlier_refusal = resolver.take_refusal(node);
+        let reply = self.send_attempt(&attempt, facts).await;
+        let report = match reply.outcome {
             AttemptOutcome::Success(response) => {
                 let identity = response.parse_body(Some);
                 identity.map_or(Report::Anonymous, Report::Member)
@@ -224,7 +239,17 @@ impl Client {
             AttemptOutcome::NotApplied { reason, .. } | AttemptOutcome::Unknown { reason, .. } => {
                 Report::from_failure(reason)
             }
+        };
+        if reply.source == Source::Answer || is_confirmed {
+            return report;
         }
+        // Another cluster may have taken over an outdated address.
+        let Some(objection) = self.own_cluster().and_then(|own| report.objection(&own)) else {
+            return report;
+        };
+        self.avoid_address(node);
+        resolver.record_refusal(node, earlier_refusal);
+        Report::Down(objection)
     }
 
     pub(super) fn unavailable(&self, attempts: u32, last: Option<Setback>) -> ClientError {

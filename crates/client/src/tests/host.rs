@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use super::*;
-use crate::last_address::UNPROBED_AGE_MAX;
+use crate::resolver::UNNAMED_AGE_MAX;
 
 const NAME: &str = "localhost";
 
@@ -59,7 +59,7 @@ async fn failed_lease(client: &Client) -> ClientError {
 }
 
 #[tokio::test]
-async fn last_address_is_probed_and_used_if_the_lookup_hangs_or_fails() {
+async fn last_address_is_used_without_another_request_if_the_lookup_hangs_or_fails() {
     for hangs in [true, false] {
         let stub = Stub::start([granted_once(4)]).await;
         let client = running_client(&[stub.address]).await;
@@ -70,13 +70,13 @@ async fn last_address_is_probed_and_used_if_the_lookup_hangs_or_fails() {
 
         assert_eq!(lease(&client).await.unwrap().first(), 4);
 
-        assert_ne!(stub.probes(), 0);
+        assert_eq!(stub.probes(), 0);
     }
 }
 
 #[tokio::test]
-async fn fresh_answer_wins_and_needs_no_probe() {
-    let old = Stub::start([granted_once(4)]).await;
+async fn late_answer_replaces_the_connection_to_a_last_address() {
+    let old = Stub::start([granted_from(4, "")]).await;
     let new = Stub::start([granted_once(7)]).await;
     let client = running_client(&[old.address]).await;
     answer(&client, &[]);
@@ -85,86 +85,118 @@ async fn fresh_answer_wins_and_needs_no_probe() {
     answer(&client, &[new.address]);
 
     assert_eq!(lease(&client).await.unwrap().first(), 7);
-    assert_eq!(new.probes(), 0);
+}
+
+/// The replies of another cluster or service, with the text that names each.
+fn foreign_replies() -> [(Reply, &'static str); 6] {
+    let other_cluster = "last known address fails too: it leads to another cluster";
+    let other_server = "last known address fails too: another server responds there";
+    [
+        (rejected(409, "other_cluster"), other_cluster),
+        (grant_from("staging", 2, 100), other_cluster),
+        (rejected(401, "unauthenticated"), "unauthenticated"),
+        (rejected(404, "unknown_sequence"), "unknown_sequence"),
+        (http_reply(200, "a web page"), other_server),
+        (http_reply(200, "{}"), other_server),
+    ]
 }
 
 #[tokio::test]
-async fn last_address_of_another_cluster_or_service_gets_no_lease() {
-    for (identity, cause) in [
-        (
-            member_of("other", 2),
-            "last known address fails too: it belongs to cluster other",
-        ),
-        (
-            http_reply(200, "a web page"),
-            "another server responds there",
-        ),
-        (
-            rejected(401, "unauthenticated"),
-            "the detail of unauthenticated",
-        ),
-    ] {
-        let other = Stub::start([granted_once(4)]).await;
-        other.reply_to_probes([identity]);
+async fn last_address_of_another_cluster_or_service_makes_the_cluster_unavailable() {
+    for (reply, cause) in foreign_replies() {
+        let other = Stub::start([reply]).await;
         let client = running_client(&[]).await;
         let _lookup = answer_late(&client, &[other.address]);
 
         let error = failed_lease(&client).await;
 
+        assert!(matches!(error, ClientError::Unavailable { .. }), "{error}");
         assert!(error.why().contains(cause), "{error}");
-        assert_eq!(other.requests(), [""; 0]);
     }
 }
 
 #[tokio::test]
+async fn last_address_of_another_cluster_or_service_is_left_for_the_next() {
+    for (reply, cause) in foreign_replies() {
+        let other = Stub::start([reply]).await;
+        let own = Stub::start([granted_once(4)]).await;
+        let client = running_client(&[]).await;
+        let _lookup = answer_late(&client, &[other.address, own.address]);
+
+        assert_eq!(lease(&client).await.unwrap().first(), 4, "{cause}");
+    }
+}
+
+#[tokio::test]
+async fn rejection_at_a_last_address_ends_the_call() {
+    let own = Stub::start([rejected(404, "unknown_sequence")]).await;
+    let client = running_client(&[]).await;
+    let _lookup = answer_late(&client, &[own.address]);
+
+    let unused = "albums".parse().unwrap();
+    let error = client.lease(&unused, RangeCount::ONE).await.unwrap_err();
+
+    assert!(matches!(error, ClientError::Refused { .. }), "{error}");
+}
+
+#[tokio::test]
 async fn late_answer_that_confirms_the_address_of_another_cluster_is_used() {
-    let restored = Stub::start([granted_once(4)]).await;
+    let restored = Stub::start([grant_from("restored", 2, 100)]).await;
     restored.reply_to_probes([member_of("restored", 2)]);
     let client = running_client(&[]).await;
     let _lookup = answer_late(&client, &[restored.address]);
     failed_lease(&client).await;
+    let node = client.first_node();
+    assert!(!client.shared().resolver.has_late_confirmation(&node));
 
     let _lookup = answer_late(&client, &[restored.address]);
 
+    assert!(client.shared().resolver.has_late_confirmation(&node));
+    assert_eq!(lease(&client).await.unwrap().first(), 100);
+    assert!(!client.shared().resolver.has_late_confirmation(&node));
+}
+
+#[tokio::test]
+async fn cluster_check_excuses_another_cluster_at_a_last_address() {
+    let own = Stub::start([granted_once(1), granted_once(4)]).await;
+    let other = Stub::start([rejected(409, "other_cluster")]).await;
+    let nodes = [own.address.to_string(), NAME.to_owned()];
+    let builder = Client::builder().nodes(nodes).deadline(DEADLINE_MAX);
+    let client = builder.build().unwrap();
+    answer(&client, &[other.address]);
+    lease(&client).await.unwrap();
+    other.reply_to_probes([member_of("staging", 2)]);
+    answer(&client, &[]);
+
+    client.shared().abandon_connections();
+    client.shared().check.repeat();
+
     assert_eq!(lease(&client).await.unwrap().first(), 4);
 }
 
 #[tokio::test]
-async fn only_the_last_address_that_passes_is_used() {
-    let frozen = Stub::start([Reply::Hang]).await;
-    frozen.reply_to_probes([Reply::Hang]);
-    let other = Stub::start([granted_once(100)]).await;
-    other.reply_to_probes([member_of("other", 2)]);
-    let own = Stub::start([granted_once(4)]).await;
+async fn cluster_check_tries_the_next_last_address_after_another_cluster() {
+    let other = Stub::start([rejected(409, "other_cluster")]).await;
+    other.reply_to_probes([member_of("staging", 2)]);
+    let own = Stub::start([granted_once(1)]).await;
+    let builder = Client::builder().nodes([NAME]).cluster_id("c");
+    let client = builder.deadline(DEADLINE_MAX).build().unwrap();
+    let _lookup = answer_late(&client, &[other.address, own.address]);
+
+    assert_eq!(lease(&client).await.unwrap().first(), 1);
+}
+
+#[tokio::test]
+async fn change_is_not_ended_by_another_service_at_a_last_address() {
+    let other = Stub::start([http_reply(200, r#"{"status":"up"}"#)]).await;
+    let advanced = r#"{"sequence":"photos","previous":3,"high":9,"changed":true}"#;
+    let own = Stub::start([http_reply(200, advanced)]).await;
     let client = running_client(&[]).await;
-    let _lookup = answer_late(&client, &[frozen.address, other.address, own.address]);
+    let _lookup = answer_late(&client, &[other.address, own.address]);
 
-    assert_eq!(lease(&client).await.unwrap().first(), 4);
+    let advanced = client.advance(&"photos".parse().unwrap(), 9).await;
 
-    assert_eq!((frozen.requests().len(), other.requests().len()), (0, 0));
-}
-
-#[tokio::test]
-async fn approval_applies_only_to_its_port() {
-    let address = unused_address().parse().unwrap();
-    let client = running_client(&[address]).await;
-    answer(&client, &[]);
-    let resolver = &client.shared().resolver;
-
-    resolver.approve(NAME, 7101, vec![address]);
-
-    let resolved = resolver.resolve(NAME, 7102, Duration::ZERO).await;
-    assert!(resolved.is_err(), "{resolved:?}");
-}
-
-#[tokio::test]
-async fn last_address_of_a_proxy_that_forwards_only_leases_is_used() {
-    let proxy = Stub::start([granted_once(4)]).await;
-    proxy.reply_to_probes([http_reply(403, "a proxy's page")]);
-    let client = running_client(&[proxy.address]).await;
-    answer(&client, &[]);
-
-    assert_eq!(lease(&client).await.unwrap().first(), 4);
+    assert!(advanced.unwrap().changed);
 }
 
 #[tokio::test]
@@ -172,7 +204,7 @@ async fn client_that_knows_no_cluster_uses_only_recent_addresses() {
     let stub = Stub::start([granted_once(1)]).await;
     let client = named_client(DEADLINE_MAX);
     let resolver = &client.shared().resolver;
-    resolver.start_for_test(NAME)(&[stub.address], Instant::now() - UNPROBED_AGE_MAX);
+    resolver.start_for_test(NAME)(&[stub.address], Instant::now() - UNNAMED_AGE_MAX);
     let _lookup = hang(&client);
 
     let error = failed_lease(&client).await;
@@ -182,7 +214,6 @@ async fn client_that_knows_no_cluster_uses_only_recent_addresses() {
     answer(&client, &[stub.address]);
     let _lookup = hang(&client);
     lease(&client).await.unwrap();
-    assert_eq!(stub.probes(), 0);
 }
 
 #[tokio::test]
@@ -193,8 +224,10 @@ async fn forked_child_keeps_the_last_addresses() {
 
     let child = client.shared().resolver.after_fork();
 
-    assert_eq!(child.last_addresses(NAME).unwrap().addresses, [address]);
     assert_eq!(child.failure(NAME), None);
+    let _lookup = child.start_for_test(NAME);
+    let resolved = child.resolve(NAME, Duration::ZERO).await;
+    assert_eq!(resolved.unwrap().addresses, [address]);
 }
 
 #[tokio::test]

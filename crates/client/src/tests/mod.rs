@@ -4,6 +4,7 @@ mod hedging;
 mod host;
 mod majority_view;
 mod node_list;
+mod other_cluster;
 mod single_url;
 mod stragglers;
 mod stub;
@@ -39,6 +40,16 @@ fn granted_from(first: u64, headers: &str) -> Reply {
         headers: headers.to_owned(),
         body: grant_of("photos", first, 3),
     }
+}
+
+/// Returns a grant of this cluster, with 3 ids that start at `first`.
+fn grant_from(cluster: &str, epoch: u64, first: u64) -> Reply {
+    let identity = format!("\"epoch\":{epoch},\"cluster\":\"{cluster}\"");
+    let body = grant_of("photos", first, 3);
+    http_reply(
+        201,
+        &body.replace("\"epoch\":1,\"cluster\":\"c\"", &identity),
+    )
 }
 
 pub(crate) fn problem(status: u16, code: &str, outcome: ProblemOutcome) -> Problem {

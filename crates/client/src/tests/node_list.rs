@@ -4,14 +4,7 @@ use super::*;
 
 /// Starts a node of this cluster that grants 3 ids at a time, beginning at `first`.
 async fn node(cluster: &str, epoch: u64, first: u64) -> Stub {
-    let grants = (0..10).map(|number| {
-        let body = grant_of("photos", first + number * 3, 3);
-        let identity = format!("\"epoch\":{epoch},\"cluster\":\"{cluster}\"");
-        http_reply(
-            201,
-            &body.replace("\"epoch\":1,\"cluster\":\"c\"", &identity),
-        )
-    });
+    let grants = (0..10).map(|number| grant_from(cluster, epoch, first + number * 3));
     let stub = Stub::start(grants).await;
     stub.reply_to_probes([member_of(cluster, epoch)]);
     stub
@@ -102,9 +95,8 @@ async fn node_that_missed_the_check_cannot_grant_for_another_cluster() {
     let client = builder(&[&late, &good]).spread(Spread::RoundRobin);
     let client = client.build().unwrap();
 
-    let fenced = lease(&client).await.unwrap_err();
+    assert_eq!(lease(&client).await.unwrap().cluster(), "c");
 
-    assert!(matches!(fenced, ClientError::Fenced { .. }), "{fenced}");
     late.reply_to_probes([member_of("new", 1)]);
     assert_mismatch(&lease(&client).await.unwrap_err());
 }
@@ -135,9 +127,11 @@ async fn wiped_node_cannot_replace_the_cluster_that_a_majority_reported() {
     wiped.reply_to_probes([Reply::Close]);
     let client = builder(&[&wiped, &good, &good]).spread(Spread::RoundRobin);
     let client = client.build().unwrap();
-    lease(&client).await.unwrap_err();
+    let deadline = tokio::time::Instant::now() + DEADLINE_MAX;
+    client.check_cluster(deadline).await.unwrap();
     wiped.reply_to_probes([member_of("new", 1)]);
     good.reply_to_probes([Reply::Close]);
+    client.shared().check.repeat();
 
     for _ in 0..3 {
         if let Ok(grant) = lease(&client).await {
@@ -145,7 +139,7 @@ async fn wiped_node_cannot_replace_the_cluster_that_a_majority_reported() {
         }
     }
 
-    assert_eq!(wiped.requests().len(), 2);
+    assert_ne!(wiped.requests().len(), 0);
 }
 
 #[tokio::test]
@@ -159,9 +153,10 @@ async fn learned_address_of_another_cluster_does_not_block_the_client() {
     client.shared().nodes.learn([learned]);
     lease(&client).await.unwrap();
 
-    let fenced = lease(&client).await.unwrap_err();
+    assert_eq!(lease(&client).await.unwrap().cluster(), "c");
 
-    assert!(matches!(fenced, ClientError::Fenced { .. }), "{fenced}");
+    assert_eq!(reused.requests().len(), 1);
+    client.shared().check.repeat();
     assert_eq!(lease(&client).await.unwrap().cluster(), "c");
 }
 
@@ -197,11 +192,11 @@ async fn client_that_moved_to_a_restored_cluster_skips_the_old_one() {
     let client = client.build().unwrap();
     assert_eq!(lease(&client).await.unwrap().epoch(), 1);
     restored.reply_to_probes([member_of("restored", 7)]);
+    old.reply_to_probes([Reply::Close]);
     assert_eq!(lease(&client).await.unwrap().epoch(), 7);
 
-    let fenced = lease(&client).await.unwrap_err();
+    old.reply_to_probes([member_of("c", 1)]);
 
-    assert!(matches!(fenced, ClientError::Fenced { .. }), "{fenced}");
     for _ in 0..4 {
         assert_eq!(lease(&client).await.unwrap().epoch(), 7);
     }

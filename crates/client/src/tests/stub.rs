@@ -38,19 +38,27 @@ pub(super) struct RecordedRequest {
     /// The request line.
     line: String,
     key: Option<String>,
+    cluster: Option<String>,
     is_optional: bool,
 }
 
 /// A fake node that responds from a script and repeats the last entry.
 pub(super) struct Stub {
     pub(super) address: SocketAddr,
+    replies: Arc<Mutex<VecDeque<Reply>>>,
     requests: Arc<Mutex<Vec<RecordedRequest>>>,
     probes: Arc<Mutex<Probes>>,
     _task: JoinSet<()>,
 }
 
-/// The replies to the cluster check's requests, and how many there were. These requests are not
-/// recorded as a `RecordedRequest`.
+/// The status requests of the cluster check, and those after a refusal with the longest deadline.
+const PROBES: [&str; 2] = [
+    "GET /v1/cluster?timeout=10ms ",
+    "GET /v1/cluster?timeout=15000ms ",
+];
+
+/// The replies to [`PROBES`], and how many there were. These requests are not recorded as a
+/// `RecordedRequest`.
 struct Probes {
     replies: VecDeque<Reply>,
     count: usize,
@@ -66,10 +74,9 @@ pub(super) fn http_reply(status: u16, body: &str) -> Reply {
 }
 
 pub(super) fn member_of(cluster: &str, epoch: u64) -> Reply {
-    http_reply(
-        200,
-        &format!("{{\"cluster\":\"{cluster}\",\"epoch\":{epoch}}}"),
-    )
+    let members = [serde_json::json!({"id": 1, "role": "leader", "reachable": true})];
+    let status = serde_json::json!({"cluster": cluster, "epoch": epoch, "members": members});
+    http_reply(200, &status.to_string())
 }
 
 /// Takes the next reply. The last one repeats.
@@ -88,6 +95,7 @@ impl Stub {
         let requests = Arc::new(Mutex::new(Vec::new()));
         let replies = Arc::new(Mutex::new(replies.into_iter().collect::<VecDeque<_>>()));
         let mut task = JoinSet::new();
+        let script = Arc::clone(&replies);
         let seen = Arc::clone(&requests);
         let probes = Arc::new(Mutex::new(Probes {
             replies: [member_of("c", 1)].into(),
@@ -98,17 +106,22 @@ impl Stub {
             let mut connections = JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let replies = Arc::clone(&replies);
+                let replies = Arc::clone(&script);
                 let seen = Arc::clone(&seen);
                 connections.spawn(serve(stream, replies, seen, Arc::clone(&probed)));
             }
         });
         Self {
             address,
+            replies,
             requests,
             probes,
             _task: task,
         }
+    }
+
+    pub(super) fn reply_to_requests(&self, replies: impl IntoIterator<Item = Reply>) {
+        *self.replies.lock().unwrap() = replies.into_iter().collect();
     }
 
     pub(super) fn reply_to_probes(&self, replies: impl IntoIterator<Item = Reply>) {
@@ -125,6 +138,12 @@ impl Stub {
             .iter()
             .map(|requests| requests.line.clone())
             .collect()
+    }
+
+    /// Returns the cluster that each request has named.
+    pub(super) fn named_clusters(&self) -> Vec<Option<String>> {
+        let requests = self.requests.lock().unwrap();
+        requests.iter().map(|it| it.cluster.clone()).collect()
     }
 
     pub(super) fn has_optional_request(&self) -> bool {
@@ -149,7 +168,7 @@ async fn serve(
     probes: Arc<Mutex<Probes>>,
 ) {
     while let Some(request) = read_request(&mut stream).await {
-        let reply = if request.line.starts_with("GET /v1/cluster?timeout=10ms ") {
+        let reply = if PROBES.iter().any(|it| request.line.starts_with(it)) {
             let mut probes = probes.lock().unwrap();
             probes.count += 1;
             next_reply(&mut probes.replies)
@@ -215,6 +234,7 @@ pub(super) async fn read_request(stream: &mut TcpStream) -> Option<RecordedReque
                 return Some(RecordedRequest {
                     line: head.lines().next().unwrap().to_owned(),
                     key: header("idempotency-key"),
+                    cluster: header("highwater-cluster"),
                     is_optional: header("highwater-optional").as_deref() == Some("true"),
                 });
             }

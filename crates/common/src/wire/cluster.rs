@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The request header in which a client names its cluster.
+pub const CLUSTER_HEADER: &str = "highwater-cluster";
+
 /// The response to `GET /v1/cluster`. Unknown values are null.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]

@@ -81,6 +81,7 @@ kinds! {
         TooManyNodes = "too_many_nodes",
         Fenced = "fenced",
         ClusterMismatch = "cluster_mismatch",
+        OtherCluster = "other_cluster",
     }
     GONE {
         Retired = "retired",

@@ -29,8 +29,9 @@ pub use admin::{
 };
 pub use agent::{DiscardedBody, NextBody, ReadyBody, RemainingBody};
 pub use cluster::{
-    AdmitBody, AdmittedBody, AdmittedMemberBody, ClusterBody, MemberBody, MemberChangedBody,
-    MemberDisk, MemberRole, MembersBody, ReplaceBody, TransferBody, TransferredBody,
+    AdmitBody, AdmittedBody, AdmittedMemberBody, CLUSTER_HEADER, ClusterBody, MemberBody,
+    MemberChangedBody, MemberDisk, MemberRole, MembersBody, ReplaceBody, TransferBody,
+    TransferredBody,
 };
 pub use code::ProblemCode;
 pub use column::Column;

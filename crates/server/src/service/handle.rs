@@ -79,6 +79,13 @@ impl ServiceHandle {
         self.node.get().copied()
     }
 
+    /// Returns whether this node has a cluster, and `id` is not its id.
+    pub(crate) fn is_other_cluster(&self, id: &[u8]) -> bool {
+        let service = self.service.borrow();
+        let own = service.as_ref().map(|service| service.cluster_id());
+        own.is_some_and(|own| !own.as_bytes().eq_ignore_ascii_case(id))
+    }
+
     /// Counts a rejected request. A front end calls this once per error that it sends, including
     /// its own parse errors.
     pub(crate) fn record_refusal(&self, code: ProblemCode, protocol: Protocol) {

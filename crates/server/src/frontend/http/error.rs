@@ -36,6 +36,9 @@ pub(crate) enum ApiError {
     MissingToken,
     #[error("the request must have exactly one Authorization header, of the form `Bearer TOKEN`")]
     MalformedAuthorization,
+    /// The message names no cluster, because the request has not been authenticated.
+    #[error("this node does not belong to the cluster in the Highwater-Cluster header")]
+    OtherCluster,
     #[error(transparent)]
     InvalidName(NameError),
     #[error("the sequence name is not valid UTF-8")]
@@ -148,6 +151,10 @@ impl ApiError {
             Self::MissingToken | Self::MalformedAuthorization => kind(
                 ProblemCode::Unauthenticated,
                 "send the header Authorization: Bearer TOKEN",
+            ),
+            Self::OtherCluster => kind(
+                ProblemCode::OtherCluster,
+                "use a node of that cluster; after a restore, name the restored cluster's id",
             ),
             Self::Hosts { .. } => kind(ProblemCode::InvalidRequest, "send exactly one Host header"),
             Self::InvalidName(_) | Self::NameEncoding => kind(

@@ -30,6 +30,7 @@ fn request_errors() -> Vec<ApiError> {
         ApiError::MissingToken,
         ApiError::MalformedAuthorization,
         ApiError::CrossSite(CrossSite::Origin),
+        ApiError::OtherCluster,
         ApiError::Hosts { count: 2 },
         ApiError::InvalidName("a/b".parse::<SequenceName>().unwrap_err()),
         ApiError::NameEncoding,

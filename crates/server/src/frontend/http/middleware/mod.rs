@@ -1,8 +1,9 @@
 //! The middleware that every HTTP request and response passes through.
 //!
 //! A request arrives from the listener. The middleware checks its `Host` header, reserves body
-//! budget, rejects cross-site browser requests and starts a trace span if the client sampled one.
-//! It then passes a single lease directly to its guarded handler, and anything else to the router.
+//! budget, rejects cross-site browser requests and those for another cluster, and starts a trace span
+//! if the client sampled one. It then passes a single lease directly to its guarded handler, and
+//! anything else to the router.
 //!
 //! For a response, it writes the audit log, reserves budget for a large response, counts and logs
 //! errors, and adds the node id and request id headers.
@@ -30,6 +31,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
+use highwater_common::wire::CLUSTER_HEADER;
 use tower_service::Service;
 
 use self::audit::AuditedRequest;
@@ -47,6 +49,8 @@ use crate::telemetry::trace::Span;
 
 /// The response header that identifies the serving node.
 const NODE_HEADER: HeaderName = HeaderName::from_static("highwater-node");
+/// The request header that names the client's cluster.
+const CLUSTER: HeaderName = HeaderName::from_static(CLUSTER_HEADER);
 /// The W3C Trace Context request header.
 const TRACE_HEADER: HeaderName = HeaderName::from_static("traceparent");
 
@@ -168,6 +172,8 @@ where
         }
         let response = if let Err(rejected) = shared.check_browser(&request) {
             Either::Right(ready(ApiError::from(rejected).into_response()).boxed())
+        } else if shared.is_for_other_cluster(&request) {
+            Either::Right(ready(ApiError::OtherCluster.into_response()).boxed())
         } else if is_lease {
             Either::Left(shared.api.clone().lease(request))
         } else {
@@ -212,6 +218,18 @@ impl Shared {
         } else {
             self.browsers.check(request.method(), request.headers())
         }
+    }
+
+    /// Returns whether the request names a cluster other than this node's. That check precedes the
+    /// token's, because a client's token is usually unknown in another cluster.
+    fn is_for_other_cluster(&self, request: &Request) -> bool {
+        let handle = self.api.handle();
+        let mut named = request.headers().get_all(CLUSTER).iter();
+        if !named.any(|id| handle.is_other_cluster(id.as_bytes())) {
+            return false;
+        }
+        // A node that cannot grant yet, as during a restore, reports why. The client then waits.
+        !is_lease(request) || handle.service().is_ok()
     }
 
     /// Adds the node id, once assigned, and the client's request id to the response. Counts and

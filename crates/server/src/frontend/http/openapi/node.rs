@@ -74,7 +74,13 @@ fn path_parameter(path: &str) -> Option<(&'static str, &'static [ProblemCode])> 
 /// Returns the errors that follow from the operation's permission, path and method.
 fn common_errors(operation: &Operation, permission: Permission) -> Vec<ProblemCode> {
     // Any request can fail with these.
-    let mut codes = vec![InvalidRequest, TlsRequired, CrossSite, Overloaded];
+    let mut codes = vec![
+        InvalidRequest,
+        TlsRequired,
+        CrossSite,
+        OtherCluster,
+        Overloaded,
+    ];
     if permission != Permission::Nothing {
         codes.extend([Unauthenticated, Quota, Starting]);
     }

@@ -157,7 +157,7 @@ fn leases() -> Vec<Operation> {
     vec![
         Operation::new(POST, "/v1/sequences/{name}/leases", "lease")
             .summary("Lease a range of ids")
-            .options(&["count", "timeout", "idempotency_key"])
+            .options(&["count", "timeout", "idempotency_key", "cluster"])
             .request_body(RequestBody::Optional(typed!(LeaseBody)))
             .responses(201, ResponseBody::Json(typed!(GrantBody)))
             .responses(201, RANGE)
@@ -166,7 +166,7 @@ fn leases() -> Vec<Operation> {
         Operation::new(POST, "/v1/leases", "leaseAll")
             .summary("Lease ranges from several sequences atomically")
             .details("Either every lease is granted, in one commit, or none is.")
-            .options(&["timeout", "idempotency_key"])
+            .options(&["timeout", "idempotency_key", "cluster"])
             .request_body(RequestBody::List(typed!(LeasePartBody), GRANT_PARTS_MAX))
             .responses(201, ResponseBody::Json(typed!(GrantsBody)))
             .responses(201, RANGE)
