@@ -55,6 +55,9 @@ class ClusterSteps:
         for node in self.addresses.nodes if nodes is None else nodes:
             self.addresses.occupy(node, by)
 
+    def do_retarget(self, node: int) -> None:
+        self.addresses.nodes[node].target = self.addresses.other_api
+
     def do_use_node(self, node: int) -> None:
         others = [other for other in self.addresses.nodes if other != node]
         self.do_occupy("refusing", others)
