@@ -205,3 +205,53 @@ class Exit(unittest.TestCase):
             in_child(write_lines, handler)
         """
         self.assertEqual(self.lines(script), 0)
+
+    def test_terminated_worker_of_a_pool_has_written_the_lines_of_its_calls(self):
+        script = """
+            import asyncio, contextlib, highwater, highwater.testing
+
+            def work(kind):
+                handler = logging.StreamHandler(sys.stdout)
+                handler.format = lambda _: "line"
+                handler.addFilter(lambda _: is_waiting.wait(60))
+                logging.getLogger("highwater").handlers = [handler]
+                logging.getLogger("highwater").setLevel(logging.DEBUG)
+                wait = module.wait_for_handlers
+                module.wait_for_handlers = lambda *arguments: (is_waiting.set(), wait(*arguments))[1]
+                cluster = highwater.testing.FakeCluster()
+                cluster.client().create_sequence("photos")
+                if kind == "error":
+                    with contextlib.suppress(highwater.Refused):
+                        cluster.client().lease("missing")
+                elif kind == "lease":
+                    module.log(logging.WARNING, "queued")
+                    cluster.client().lease("photos")
+                elif kind == "refill":
+                    cluster.client().sequence("photos", max_age=0).next_id()
+                else:
+                    asyncio.run(cluster.async_client().sequence("photos", max_age=0).next_id())
+
+            for kind in ("error", "lease", "refill", "asyncio refill"):
+                with multiprocessing.get_context("fork").Pool(1) as pool:
+                    pool.apply(work, [kind])
+        """
+        self.assertEqual(self.lines(script), 4)
+
+    def test_blocked_handler_fails_no_call_of_a_child(self):
+        script = """
+            import highwater.testing
+
+            def work():
+                handler = logging.Handler()
+                handler.emit = lambda _: threading.Event().wait()
+                write_lines(handler)
+                client = highwater.testing.FakeCluster().client()
+                client.create_sequence("photos")
+                for _ in range(1000):
+                    client.sequence("photos").next_ids(1)
+                print("line", flush=True)
+
+            module._HANDLERS_WAIT_MAX = 0.25
+            in_child(work)
+        """
+        self.assertEqual(self.lines(script), 1)

@@ -6,10 +6,11 @@ from unittest import mock
 
 import highwater
 import highwater.aio
-from highwater._other_cluster import still_runs
+from highwater._other_cluster import _is_from_other_service, still_runs
 from highwater._protocol import Failure, Request, Response
 from highwater._runtime import Attempt, now, run_blocking
 from highwater._timing import Deadline
+from highwater.testing import FakeCluster
 from test_highwater import PATIENCE, Marks, Reply, problem, say, trickle, wait_for_client_threads
 from test_host import NODE, STATUS, NameCase, finish
 
@@ -164,6 +165,51 @@ class Refusals(ClusterCase):
         self.assertEqual(node.names[0], (LEASE.path, None))
 
 
+class WholeDeadline(ClusterCase):
+    def record_deadlines(self, client):
+        """Returns a list that receives the request and the deadline of each later call."""
+        calls = []
+        original = client._discovery.call
+
+        def call(request, deadline, failures):
+            if request.sequence:
+                calls.append((request, deadline))
+            return original(request, deadline, failures)
+
+        client._discovery.call = call
+        return calls
+
+    def test_each_call_of_a_refill_that_shrinks_has_it(self):
+        cluster = FakeCluster()
+        cluster.client().create_sequence("photos", max_lease=3)
+        for client in (cluster.client(), cluster.async_client()):
+            calls = self.record_deadlines(client)
+
+            finish(client.sequence("photos").next_id())
+
+            found = [(request.method, deadline.whole) for request, deadline in calls[:3]]
+            self.assertEqual(found, [(method, client.deadline) for method in ("POST", "GET", "POST")])
+
+    def test_lease_that_restarts_has_it(self):
+        client = self.used_client(lambda: None)
+        calls = self.record_deadlines(client)
+        self.server.faults.append(lambda handler, asked: (client.discard("photos"), handler.grant(asked)))
+
+        client.lease("photos", deadline=2 * PATIENCE)
+
+        self.assertEqual([deadline.whole for _, deadline in calls], [2 * PATIENCE] * 2)
+
+    def test_short_read_before_an_advance_shares_its_halfway_point(self):
+        client = FakeCluster().client()
+        client.create_sequence("photos")
+        calls = self.record_deadlines(client)
+
+        client.advance("photos", 5)
+
+        (_, read), (_, advance) = calls
+        self.assertEqual((read.whole, advance.whole, read.halfway), (client.deadline, client.deadline, advance.halfway))
+
+
 class Confirmation(ClusterCase):
     def test_late_confirmation_starts_a_later_call_at_the_refused_url(self):
         client = self.used_client(self.deny)
@@ -237,7 +283,24 @@ class AtLastAddress(ClusterCase):
                 self.assertEqual((failure.unknown, failure.final, client._transport._idle), (is_unknown, False, []))
                 self.assertRegex(str(failure.to_error()), f"not known.*last address returned HTTP {reply.status}.*DNS")
 
-    def test_check_ignores_another_cluster_until_an_answer_has_the_address(self):
+    def test_only_a_node_can_complete_a_request_that_is_not_a_lease(self):
+        show = Request("GET", "/v1/sequences/photos")
+        for request, body, is_from_node in (
+            (show, {"status": "up"}, False),
+            (show, {"cluster": OWN}, False),
+            (show, {"sequence": "photos"}, True),
+            (Request("GET", STATUS), {"status": "up"}, False),
+            (Request("GET", STATUS), {"cluster": OWN}, True),
+        ):
+            for headers in ([], [("Highwater-Node", "1")]):
+                with self.subTest(request=request, body=body, headers=headers):
+                    response = Response(body, Message())
+                    for name, value in headers:
+                        response.headers[name] = value
+
+                    self.assertEqual(_is_from_other_service(request, response), not (is_from_node or headers))
+
+    def test_check_ignores_another_cluster_until_a_lookup_has_succeeded(self):
         self.patch(highwater, "IDLE_SECONDS_MAX", PATIENCE)
         for reply in (Reply(200, {"cluster": OTHER, "epoch": 2}), problem(401, "unauthenticated")):
             with self.subTest(reply=reply):
@@ -251,6 +314,7 @@ class AtLastAddress(ClusterCase):
 
                 failure = check()
                 self.assertEqual((failure.unknown, failure.problem, failure.status), (False, {}, 0))
+                self.assertEqual(client._transport._idle, [])
                 wait_for_client_threads()
                 self.answer(client, self.server)
                 result = check()

@@ -20,6 +20,7 @@ from ._discovery import Discovery
 from ._fence import Fence
 from ._fork import ForkDetector
 from ._http import HttpTransport
+from ._log import wait_in_child
 from ._max_age import ExpiringSupply, parse_max_age
 from ._other_cluster import OtherClusterGuard
 from ._protocol import Failure, Refill, Request, Response, parse_grant, sequence_path
@@ -254,24 +255,24 @@ class BaseClient(Generic[Handle]):
     async def _lease(
         self, sequence: str, count: int, key: str | None, deadline: float | None, refill: Refill | None = None
     ) -> Grant:
-        until = self._until(deadline)
+        limit = self._deadline(deadline, is_part=refill is not None)
         if refill is not None:
             # It ignores a key that an override of `lease` adds, because a replay would repeat buffered ids.
             request = _lease_request(sequence, count, None)._replace(refill=refill)
-            return await self._send_lease(sequence, request, until, [])
+            return await self._send_lease(sequence, request, limit, [])
         request = _lease_request(sequence, count, key)
         discards = self._discards[sequence] + self._discards[None]
-        grant = await self._send_lease(sequence, request, until, [])
+        grant = await self._send_lease(sequence, request, limit, [])
         if key is None and discards != self._discards[sequence] + self._discards[None]:
             # A snapshot may have copied this lease, and each copy then receives the same grant.
             dropped = Failure("a discard dropped the first grant of this lease")
-            return await self._send_lease(sequence, request, until, [dropped])
+            return await self._send_lease(sequence, request, limit.rest(), [dropped])
         return grant
 
-    async def _send_lease(self, sequence: str, request: Request, until: float, failures: list[Failure]) -> Grant:
+    async def _send_lease(self, sequence: str, request: Request, deadline: Deadline, failures: list[Failure]) -> Grant:
         pid = os.getpid()
         floor = self._fence.highest(sequence)
-        response = await self._call(self._with_key(sequence, request), until, failures)
+        response = await self._call(self._with_key(sequence, request), deadline, failures)
         if pid != os.getpid():
             # A green thread survives a fork, and both copies receive the same grant.
             text = "the process forked during this lease, so the parent owns the range"
@@ -291,18 +292,18 @@ class BaseClient(Generic[Handle]):
             return request
         return request._replace(key=_random_key())
 
-    async def _show(self, sequence: str, deadline: float | None) -> SequenceInfo:
-        response = await self._call(Request("GET", sequence_path(sequence)), self._until(deadline))
+    async def _show(self, sequence: str, deadline: float | None, is_part: bool = False) -> SequenceInfo:
+        response = await self._call(Request("GET", sequence_path(sequence)), self._deadline(deadline, is_part))
         return cast(SequenceInfo, response.body)
 
     async def _show_limits(self, sequence: str, deadline: float) -> SequenceInfo:
         """Looks up the sequence for a refill that was too large."""
-        return await self._show(sequence, deadline)
+        return await self._show(sequence, deadline, is_part=True)
 
     async def _show_local(self, sequence: str, deadline: float, refill: Refill) -> SequenceInfo:
         """Looks up the sequence for a reserve. Any node can respond, also without a quorum."""
         request = Request("GET", sequence_path(sequence), refill=refill, is_local=True)
-        response = await self._call(request, self._until(deadline))
+        response = await self._call(request, self._deadline(deadline, is_part=True))
         if not isinstance(response.body.get("remaining"), int):
             raise Unavailable(f"the response does not describe a sequence: {response.body}")
         return cast(SequenceInfo, response.body)
@@ -313,19 +314,19 @@ class BaseClient(Generic[Handle]):
     async def _advance(self, sequence: str, to: int) -> AdvanceResult:
         path = sequence_path(sequence)
 
-        async def choose_key(until: float) -> str | None:
-            await self._discovery.prepare_call(Deadline(until))
+        async def choose_key(deadline: Deadline) -> str | None:
+            await self._discovery.prepare_call(deadline)
             # With a key, a node before release 0.6.0 would skip the rest of the cached window.
-            return None if await self._has_cached_up_to(path, to) else _random_key()
+            return None if await self._has_cached_up_to(path, to, deadline) else _random_key()
 
         request = Request("POST", path + "/advance", {"to": to})
         return cast(AdvanceResult, await self._change(sequence, request, choose_key))
 
-    async def _has_cached_up_to(self, path: str, to: int) -> bool:
+    async def _has_cached_up_to(self, path: str, to: int, advance: Deadline) -> bool:
         """Whether a short local read shows a cached sequence whose mark has reached `to`. A mark never falls."""
-        until = now() + self.deadline * _ADVANCE_READ_SHARE
+        deadline = Deadline(now() + advance.whole * _ADVANCE_READ_SHARE, advance.whole, advance.until)
         try:
-            response = await self._call(Request("GET", path, is_local=True), until)
+            response = await self._call(Request("GET", path, is_local=True), deadline)
         except (Refused, Unavailable):
             return False
         high = response.body.get("high")
@@ -347,16 +348,16 @@ class BaseClient(Generic[Handle]):
         return unused
 
     async def _change(
-        self, name: str, request: Request, choose_key: Callable[[float], Awaitable[str | None]] | None = None
+        self, name: str, request: Request, choose_key: Callable[[Deadline], Awaitable[str | None]] | None = None
     ) -> dict[str, Any]:
         """Sends a change, then discards the sequence's buffered ids unless the sequence is certainly unchanged."""
         failures: list[Failure] = []
         changed = True
-        until = self._until(None)
+        deadline = self._deadline(None)
         try:
             if choose_key:
-                request = request._replace(key=await choose_key(until))
-            response = await self._call(request, until, failures)
+                request = request._replace(key=await choose_key(deadline))
+            response = await self._call(request, deadline.rest(), failures)
             changed = request.method != "PUT" or response.status == 201
         except HighwaterError:
             changed = False
@@ -369,17 +370,28 @@ class BaseClient(Generic[Handle]):
             supply.forget_failure()  # another client may have just created the sequence
         return response.body
 
-    def _until(self, deadline: float | None) -> float:
-        """Returns the time at which a call that begins now must end."""
-        if deadline is not None and math.isnan(deadline):
+    def _deadline(self, seconds: float | None, is_part: bool = False) -> Deadline:
+        """Returns the deadline of a call that begins now. If it is part of a refill, `seconds` is the time left."""
+        if seconds is None:
+            seconds = self.deadline
+        elif math.isnan(seconds):
             raise ValueError("the deadline is NaN: use a number of seconds")
-        return now() + (self.deadline if deadline is None else deadline)
+        return Deadline(now() + seconds, self.deadline if is_part else seconds)
 
-    async def _call(self, request: Request, until: float | None = None, failures: list[Failure] | None = None) -> Response:
-        is_part = request.refill is not None or request.is_local  # of a refill or an advance
-        deadline = Deadline(self._until(None) if until is None else until, self.deadline if is_part else None)
+    async def _call(
+        self, request: Request, deadline: Deadline | None = None, failures: list[Failure] | None = None
+    ) -> Response:
+        deadline = deadline or self._deadline(None)
         request = request._replace(connect_timeout_max=self.deadline / 4)
-        return await self._discovery.call(request, deadline, [] if failures is None else failures)
+        try:
+            response = await self._discovery.call(request, deadline, [] if failures is None else failures)
+        except HighwaterError:
+            if request.refill is None:
+                await wait_in_child(self._scheduler, deadline.until)
+            raise
+        if request.refill is None:
+            await wait_in_child(self._scheduler, deadline.until)
+        return response
 
     def _after_fork(self) -> None:
         """Abandons the parent's ids and connections, and every lock that one of its threads may have held."""

@@ -18,6 +18,8 @@ from ._threads import ThreadScheduler
 
 # The refill for which this thread calls `Client.lease`. An override of `lease` cannot pass on an extra argument.
 _refill: ContextVar[Refill | None] = ContextVar("highwater_refill", default=None)
+# Whether this thread calls `Client.show` for a refill.
+_shows_limits: ContextVar[bool] = ContextVar("highwater_shows_limits", default=False)
 
 
 class Sequence(BaseSequence):
@@ -91,12 +93,16 @@ class Client(BaseClient[Sequence]):
 
     def show(self, sequence: str, deadline: Optional[float] = None) -> SequenceInfo:
         """Returns the sequence's settings and state, which reflect every request that completed earlier."""
-        return run_blocking(self._show(sequence, deadline))
+        return run_blocking(self._show(sequence, deadline, is_part=_shows_limits.get()))
 
     async def _show_limits(self, sequence: str, deadline: float) -> SequenceInfo:
-        if _accepts(self.show, sequence, deadline):
+        if not _accepts(self.show, sequence, deadline):
+            return await super()._show_limits(sequence, deadline)
+        previous = _shows_limits.set(True)
+        try:
             return self.show(sequence, deadline)  # a stub that replaces `lease` also states its limits
-        return await super()._show_limits(sequence, deadline)
+        finally:
+            _shows_limits.reset(previous)
 
     def close(self) -> dict[str, list[range]]:
         """Closes all handles and idle connections, and returns the unused ids of each sequence."""

@@ -132,10 +132,16 @@ class HedgedCall:
             self._router.avoid(silent)
         token = self._router.token.value
         attempt = Attempt(node, self._request, token, self._deadline.until, is_hedge=bool(self._in_flight))
+        failed_nodes = self._failed_nodes()
         self._in_flight.append(attempt)
         self._not_before[node] = attempt.start
         self._retry_slot = None
-        self._race.start(attempt, partial(self._send, attempt, self._deadline, tuple(self._backoffs)))
+        self._race.start(attempt, partial(self._send, attempt, self._deadline, failed_nodes))
+
+    def _failed_nodes(self) -> list[str]:
+        """In the second half of the deadline, these include the nodes that have not responded to an attempt."""
+        unanswered = self._in_flight if now() >= self._deadline.halfway else []
+        return [*self._backoffs, *(attempt.node for attempt in unanswered)]
 
     async def _record(self, attempt: Attempt, result: Result) -> Result | None:
         """Returns the result if it ends the call immediately."""

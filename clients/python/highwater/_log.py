@@ -24,8 +24,8 @@ from ._jobs import CooperativeJob, Run
 from ._polling import Pause
 from ._runtime import Scheduler, green_library, green_threads, must_bypass_patch, now
 
-# An error and a close wait for the handlers until their thread has run for this many seconds.
-# The process's exit waits this long for each message.
+# An error, a close and a call in a child of `multiprocessing` wait for the handlers until their thread has run for this many
+# seconds. The process's exit waits this long for each message.
 _HANDLERS_WAIT_MAX = 0.25
 _EXIT_POLL_SECONDS = 0.005
 # A finalizer of `multiprocessing` with a higher priority runs earlier. A queue, which a handler may use, closes at 10.
@@ -99,6 +99,18 @@ async def wait_for_handlers(scheduler: Scheduler, until: float) -> None:
     run = _writer.latest
     if run is not None and not in_handler.get():
         await run.wait(scheduler, min(run.started + _HANDLERS_WAIT_MAX, until))
+
+
+async def wait_in_child(scheduler: Scheduler, until: float) -> None:
+    """Waits for the handlers in a child of `multiprocessing`, because a pool terminates it without exit hooks.
+
+    The call keeps half of its time left, so that a blocked handler cannot fail it.
+    """
+    parent_process = getattr(sys.modules.get("multiprocessing.process"), "parent_process", None)
+    if parent_process is None or parent_process() is None or is_awaited.get():
+        return
+    if _pending or _writer.is_running():
+        await wait_for_handlers(scheduler, (now() + until) / 2)
 
 
 class _Writer(CooperativeJob[None]):

@@ -44,8 +44,7 @@ class OtherClusterGuard:
         refusal = Failure(f"{attempt.node} belongs to another cluster ({reason})", unknown=False, hint=_ADDRESS_HINT)
         attempt.was_sent = False  # the client's own cluster has not received it
         attempt.refusal = refusal
-        dns_error = await self._resolver.confirm(attempt, refused_since)
-        if dns_error is not None:
+        if attempt.dns_error is not None and (dns_error := await self._resolver.confirm(attempt, refused_since)):
             return _unconfirmed(attempt.node, reason, dns_error)
 
         address = await self._address_to_follow(attempt, deadline, failed_nodes)
@@ -62,15 +61,19 @@ class OtherClusterGuard:
 
     async def send_check(self, attempt: Attempt, _deadline: Deadline, _failed_nodes: Collection[str]) -> Result:
         """Sends a request of the node list check, which names no cluster because it must learn each node's."""
+        refused_since = self._resolver.take_refusal(attempt.node)
+        is_confirmed = self._resolver.is_confirmed(attempt.node, refused_since)
         result = await self._router.send(attempt)
         cluster = self._fence.cluster()
         dns_error = attempt.dns_error
-        if cluster is None or dns_error is None:
+        if cluster is None or dns_error is None or is_confirmed:
             return self._reject_other_service(attempt, result)
         reason = _foreign_response(attempt.request, result, cluster) or await self._rejected_token(attempt, result)
         if reason is None:
             return self._reject_other_service(attempt, result)
-        # The connection stays open, so that its next response is valid if a slow lookup confirms the address.
+        self._router.transport.abandon(attempt)
+        self._resolver.record_refusal(attempt.node, refused_since)
+        self._resolver.look_up([attempt.node])
         return _unconfirmed(attempt.node, reason, dns_error)
 
     async def _refusal_reason(self, attempt: Attempt, result: Result) -> str | None:
@@ -221,9 +224,11 @@ def _foreign_response(request: Request, result: Result, cluster: str) -> str | N
 
 
 def _is_from_other_service(request: Request, result: Result) -> bool:
-    if isinstance(result, Response):
-        return request.is_lease and parse_grant(result) is None
-    return result.status != 0
+    if isinstance(result, Failure):
+        return result.status != 0
+    if request.is_lease:
+        return parse_grant(result) is None
+    return "Highwater-Node" not in result.headers and ("sequence" if request.sequence else "cluster") not in result.body
 
 
 def _is_http_response(result: Result) -> bool:

@@ -103,17 +103,23 @@ class Resolver:
         """Returns and forgets when the URL's unconfirmed refusals began. Only another refusal restores that time."""
         return self._refusals.pop(node, None)
 
+    def record_refusal(self, node: str, since: Instant | None) -> Instant:
+        """Records a refusal at a last address, and returns when the URL's refusals began. That is now by default."""
+        since = since or instant()
+        self._refusals[node] = min(since, self._refusals.get(node, since))
+        return since
+
+    def is_confirmed(self, node: str, since: Instant | None) -> bool:
+        """Whether the URL has refusals that began at `since`, and a lookup has succeeded after that."""
+        return since is not None and bool(self._name(node).answer_after(since))
+
     async def confirm(self, refused: Attempt, since: Instant | None) -> Exception | None:
         """Returns None if a lookup has succeeded since the URL's refusals began, and otherwise the reason."""
         node = refused.node
-        if _is_numeric(node):
-            return None
-        name = self._name(node)
-        since = since or instant()
-        self._refusals[node] = min(since, self._refusals.get(node, since))
-        if not name.answer_after(since):
-            lookup = await self._refresh(name, refused.until)
-            if not name.answer_after(since):
+        since = self.record_refusal(node, since)
+        if not self.is_confirmed(node, since):
+            lookup = await self._refresh(self._name(node), refused.until)
+            if not self.is_confirmed(node, since):
                 return lookup.error or _timeout()
         self._refusals.pop(node, None)
         return None
@@ -122,8 +128,7 @@ class Resolver:
         """Returns the node at which a call starts. That is the first of `nodes`, unless DNS points to another."""
         if self._refusals:
             for node in listed:
-                since = self._refusals.get(node)
-                if since is not None and node in nodes and self._name(node).answer_after(since):
+                if node in nodes and self.is_confirmed(node, self._refusals.get(node)):
                     return node
         name = self._names.get(nodes[0])
         if name is not None and name.has_failed:

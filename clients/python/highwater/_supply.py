@@ -12,7 +12,7 @@ from typing import NamedTuple
 from . import MAY_PASS, Closed, Fenced, HighwaterError, Refused, Unavailable, _constants
 from ._buffer import Buffer, locked
 from ._cause import Cause
-from ._log import flush_deferred, in_handler, log, wait_for_handlers
+from ._log import flush_deferred, in_handler, log, wait_for_handlers, wait_in_child
 from ._protocol import TIMEOUT_HINT, Refill
 from ._reserve import Kind, Plan, Reserve
 from ._reserve_log import Limit, ReserveLog, Shortfall
@@ -119,6 +119,7 @@ class Supply:
         error: BaseException | None = None
         try:
             while error is None:
+                await wait_in_child(source.scheduler, call.until)  # before the step, which may take the ids
                 waits = now() < call.until  # the last step takes ids that arrived as the deadline expired
                 step = self._run_step(source, call, waits)
                 if step.taken:

@@ -31,15 +31,23 @@ def give_up_time(rejected: Attempt, received: float, oldest: Attempt) -> float:
 
 
 class Deadline:
-    """The time limit of a call that begins now. Each of its attempts may run until then."""
+    """The time limit of a call that begins now. Each of its attempts may run until then.
 
-    def __init__(self, until: float, whole: float | None = None) -> None:
+    The call may be part of an operation, such as a refill, that has `whole` seconds and ends at `whole_until`.
+    """
+
+    def __init__(self, until: float, whole: float | None = None, whole_until: float | None = None) -> None:
         seconds = until - now()
         self.until = until
-        self.whole = whole or seconds  # its length, or that of the operation of which the call is a part
+        self.whole = whole or seconds
+        self.halfway = (whole_until or until) - self.whole / 2
         self.hedge_delay = min(_constants.FIRST_SHARE, seconds / 3)
         self.refresh_wait = self.hedge_delay / 4  # how long a connection prefers a lookup to the last addresses
         self._shortest_retry = min(seconds / 50, 0.1)
+
+    def rest(self) -> Deadline:
+        """Returns the deadline of a further call that begins now, in the operation that has this deadline."""
+        return Deadline(self.until, self.whole)
 
     def hedge_time(self, node: str, in_flight: Sequence[Attempt]) -> float:
         """Returns when an attempt at `node` may join those in flight, of which the oldest is first.
