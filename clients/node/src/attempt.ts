@@ -29,6 +29,12 @@ const BACKOFF_FIRST_MS = 20;
 const BACKOFF_MAX_MS = 500;
 const RETRY_AFTER_MAX_MS = 60_000;
 
+export interface Deadline {
+  readonly until: number;
+  /** The time that the call had when it began. */
+  readonly totalMs: number;
+}
+
 export interface ApiRequest {
   readonly method: "GET" | "PUT" | "POST" | "DELETE";
   readonly path: string;
@@ -46,9 +52,10 @@ export interface ApiRequest {
   /** The refresh wait, which is a quarter of the call's hedge delay. */
   readonly refreshWaitMs?: number;
   /** The whole deadline of the caller, which may have spent a part of it on earlier requests. */
-  readonly deadlineMs?: number;
-  /** The nodes at which an attempt of the same call had failed when this one started. */
+  readonly deadline?: Deadline;
+  /** The nodes at which an attempt of the same call counted as failed when this one started. */
   readonly failedNodes?: readonly string[] | undefined;
+  readonly onHedge?: HttpRequest["onHedge"];
 }
 
 /** Narrows where a request may be served. */
@@ -137,9 +144,10 @@ export class Sender {
   async attempt(node: string, request: ApiRequest, timeoutMs: number, target?: Target): Promise<Success | Failure> {
     const until = now() + timeoutMs;
     const secret = this.#token.secret;
-    const result = classify(node, await this.#transport.send(this.#encode(node, request, timeoutMs, secret, target)));
+    const response = await this.#transport.send(this.#encode(node, request, timeoutMs, secret, target));
+    const result = classify(node, response);
     const { origin } = result;
-    if (origin?.dnsProblem !== undefined && !isFromNode(request, result)) {
+    if (origin?.dnsProblem !== undefined && !isFromNode(request, response, result)) {
       origin.demote();
       origin.close();
       return fromOtherService(node, result, origin.dnsProblem);
@@ -187,6 +195,7 @@ export class Sender {
       signal: request.signal,
       knowsCluster: this.#cluster() !== undefined,
       address: target?.address,
+      onHedge: request.onHedge,
     };
   }
 
@@ -218,8 +227,12 @@ function rejectsToken(result: Success | Failure): result is Failure & { readonly
   return result.kind !== "success" && result.problem?.code === "unauthenticated";
 }
 
-function isFromNode(request: ApiRequest, result: Success | Failure): boolean {
-  return result.kind === "success" ? !isLease(request) || isGrant(result.body) : result.problem !== undefined;
+function isFromNode(request: ApiRequest, response: HttpResponse | NoResponse, result: Success | Failure): boolean {
+  if ("cause" in response || response.status >= 300) return result.kind !== "success" && result.problem !== undefined;
+  const body = result.kind === "success" ? result.body : {};
+  if (isLease(request)) return isGrant(body);
+  const field = sequenceOf(request.path) === undefined ? "cluster" : "sequence";
+  return "highwater-node" in response.headers || (body[field] ?? null) !== null;
 }
 
 /** Returns the failure for a response from a last address that no node sent. */

@@ -32,7 +32,7 @@ export class Caller {
     this.#cluster = { ...cluster, retries: new RetryBudget() };
   }
 
-  call<T>(call: Call<T>, until = now() + this.deadlineMs): Promise<T> {
+  call<T>(call: Call<T>, until = call.deadline?.until ?? now() + this.deadlineMs): Promise<T> {
     return unlessAborted(call.signal, () => this.#run(call, until));
   }
 

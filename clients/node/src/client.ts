@@ -220,7 +220,8 @@ export class Client {
   /** Runs a call, and keeps the process and the client's connections alive until it completes. */
   async #run<T>({ signal, deadlineMs }: CallOptions, start: (limits: Limits) => Promise<T>): Promise<T> {
     this.#checkOpen();
-    const call = start({ signal, until: now() + (deadlineMs ?? this.#caller.deadlineMs) });
+    const totalMs = deadlineMs ?? this.#caller.deadlineMs;
+    const call = start({ signal, deadline: { until: now() + totalMs, totalMs } });
     const release = keepAlive();
     this.#calls.add(call);
     try {
@@ -250,7 +251,7 @@ export class Client {
     try {
       return await this.#run(options, async (limits) => {
         const key = chooseKey && (await chooseKey(limits, onSend));
-        return this.#caller.call({ ...call, key }, limits.until);
+        return this.#caller.call({ ...call, key, deadline: limits.deadline });
       });
     } finally {
       if (hasChanged || hasUnknownAttempt || (wasSent && signal?.aborted)) this.#dropBuffer(name);

@@ -2,7 +2,14 @@
 //
 // Every attempt may run until the deadline. One that has no response is hedged: another starts alongside it.
 
-import { type ApiRequest, type Failure, NODE_TIMEOUT_MIN_MS, type SendAttempt, type Success } from "./attempt.js";
+import {
+  type ApiRequest,
+  type Deadline,
+  type Failure,
+  NODE_TIMEOUT_MIN_MS,
+  type SendAttempt,
+  type Success,
+} from "./attempt.js";
 import { onAbort } from "./cancel.js";
 import { now, setTimer } from "./clock.js";
 
@@ -12,12 +19,6 @@ export const ATTEMPT_TIME_MIN_MS = 2 * NODE_TIMEOUT_MIN_MS;
 const RETRY_TIME_MAX_MS = 100;
 /** The shortest wait for other attempts after a rejection. With the hedge delay, it outlasts the connect timeout. */
 const REJECTION_GRACE_MS = 250;
-
-export interface Deadline {
-  readonly until: number;
-  /** The time that the call had when it began. */
-  readonly totalMs: number;
-}
 
 export interface Ended {
   readonly node: string;
@@ -30,6 +31,8 @@ interface Attempt {
   readonly node: string;
   readonly started: number;
   readonly result: Promise<Success | Failure>;
+  /** The transport's action for a hedge, until it has run. */
+  readonly hedge: { action?: (() => void) | undefined };
 }
 
 export class Attempts {
@@ -38,18 +41,20 @@ export class Attempts {
   readonly #send: SendAttempt;
   readonly #request: ApiRequest;
   readonly #until: number;
-  readonly #deadlineMs: number;
+  /** The caller's whole deadline, of which this request may have only a part. */
+  readonly #deadline: Deadline;
   readonly #delayMs: number;
   readonly #cancellation = new AbortController();
   /** The attempts whose result `next` has not returned, the oldest first. */
   #inFlight: Attempt[] = [];
 
-  constructor(send: SendAttempt, request: ApiRequest, { until, totalMs }: Deadline) {
+  constructor(send: SendAttempt, request: ApiRequest, deadline: Deadline) {
+    const { until, totalMs } = deadline;
     this.lastStart = until - Math.max(ATTEMPT_TIME_MIN_MS, Math.min(totalMs / 50, RETRY_TIME_MAX_MS));
     this.#send = send;
     this.#request = request;
     this.#until = until;
-    this.#deadlineMs = request.deadlineMs ?? totalMs;
+    this.#deadline = request.deadline ?? deadline;
     this.#delayMs = Math.min(HEDGE_DELAY_MAX_MS, totalMs / 3);
   }
 
@@ -87,16 +92,22 @@ export class Attempts {
 
   start(node: string, failedNodes?: readonly string[]): void {
     const started = now();
+    for (const { hedge } of this.#inFlight) {
+      hedge.action?.();
+      hedge.action = undefined;
+    }
+    const hedge: Attempt["hedge"] = {};
     const { signal } = this.#cancellation;
     const request = {
       ...this.#request,
       signal,
       isHedged: !this.isIdle,
       refreshWaitMs: this.#delayMs / 4,
-      deadlineMs: this.#deadlineMs,
-      failedNodes,
+      deadline: this.#deadline,
+      failedNodes: this.#withSilentNodes(failedNodes, started),
+      onHedge: (action: () => void) => (hedge.action = action),
     };
-    this.#inFlight.push({ node, started, result: this.#send(node, request, this.#until - started) });
+    this.#inFlight.push({ node, started, hedge, result: this.#send(node, request, this.#until - started) });
   }
 
   /**
@@ -128,5 +139,13 @@ export class Attempts {
   cancel(): void {
     if (!this.isIdle) this.#cancellation.abort();
     this.#inFlight = [];
+  }
+
+  /** Adds the nodes with an attempt in flight, once half of the whole deadline has passed. */
+  #withSilentNodes(failedNodes: readonly string[] | undefined, time: number): readonly string[] | undefined {
+    const { until, totalMs } = this.#deadline;
+    if (time < until - totalMs / 2) return failedNodes;
+    // A proxy whose nodes hang would otherwise keep the client from a restored cluster permanently.
+    return [...(failedNodes ?? []), ...this.#inFlight.map(({ node }) => node)];
   }
 }

@@ -84,6 +84,7 @@ export class HttpTransport implements Transport {
         )
         .catch((error: Error) => outgoing.destroy(error));
     });
+    request.onHedge?.(() => this.#leaveLastAddress(request.node, outgoing));
     const result = onNetwork(exchange(outgoing, request, opening)).finally(() => {
       this.#inFlight.delete(outgoing);
       opening?.abandonIfPending();
@@ -96,6 +97,14 @@ export class HttpTransport implements Transport {
       if (!newer || isSent || this.#closed || request.signal?.aborted) return ended;
       return this.#sendPooled({ ...request, timeoutMs: until - now() }, newer);
     });
+  }
+
+  /** Makes the next connection start with another address, because a last one may lead to a server that never responds. */
+  #leaveLastAddress(node: string, { socket }: ClientRequest): void {
+    const connection = socket && Connection.of(socket);
+    if (connection?.dnsProblem === undefined) return;
+    connection.demote();
+    this.closeIdle(node);
   }
 
   /** Sends a request to one address of its host. The connection then closes, because it may lead to another cluster. */

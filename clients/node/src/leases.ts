@@ -1,6 +1,6 @@
 // Leases ranges through the fence, and shrinks a refill until it fits the limits of the sequence and the quotas.
 
-import type { Success } from "./attempt.js";
+import type { Deadline, Success } from "./attempt.js";
 import type { Caller } from "./caller.js";
 import { now } from "./clock.js";
 import { FENCED_HINT, isTransient, type Problem, Refused, Unavailable, UnknownOutcome } from "./errors.js";
@@ -24,7 +24,7 @@ export interface Refill {
   /** A top-up never waits for a rate quota, so that it does not compete with workers that need ids now. */
   readonly kind: "range" | "topUp";
   readonly count: number;
-  readonly until: number;
+  readonly deadline: Deadline;
   readonly isAbandoned: () => boolean;
   /** Runs before each lease request. */
   readonly onSend: () => void;
@@ -35,10 +35,10 @@ export interface Refill {
 }
 
 /** The deadline and the signal of a call, and the observer of its error responses. */
-export type Limits = Pick<Call<unknown>, "signal" | "onProblem"> & { readonly until: number };
+export type Limits = Pick<Call<unknown>, "signal" | "onProblem"> & { readonly deadline: Deadline };
 
 type LeaseControls = Limits &
-  Pick<Call<unknown>, "key" | "deadlineMs" | "isOptional" | "yieldsTo" | "isAbandoned" | "onSend" | "onUnknown">;
+  Pick<Call<unknown>, "key" | "isOptional" | "yieldsTo" | "isAbandoned" | "onSend" | "onUnknown">;
 
 export function sequencePath(name: string): string {
   return `/v1/sequences/${name}`;
@@ -58,10 +58,10 @@ export class Leases {
     this.#topology = topology;
   }
 
-  show(name: string, { until, signal, onProblem }: Limits, isOptional = false): Promise<SequenceState> {
+  show(name: string, { deadline, signal, onProblem }: Limits, isOptional = false): Promise<SequenceState> {
     const parse = ({ body }: Success) => toSequenceState(body);
-    const read = { method: "GET" as const, path: sequencePath(name), parse, signal, onProblem };
-    return this.#caller.call(isOptional ? { ...read, ...OPTIONAL_READ } : read, until);
+    const read = { method: "GET" as const, path: sequencePath(name), parse, deadline, signal, onProblem };
+    return this.#caller.call(isOptional ? { ...read, ...OPTIONAL_READ } : read);
   }
 
   /** Reads a sequence for the reserve, from one node's own state, which may be stale. */
@@ -78,9 +78,10 @@ export class Leases {
   }
 
   /** Returns whether a short local read shows a cached sequence whose mark has reached `to`. A mark never falls. */
-  async hasCachedUpTo(name: string, to: bigint, { until, signal }: Limits, onSend: () => void): Promise<boolean> {
+  async hasCachedUpTo(name: string, to: bigint, { deadline, signal }: Limits, onSend: () => void): Promise<boolean> {
     const parse = ({ body }: Success) => toSequenceState(body);
-    const read = { method: "GET" as const, path: sequencePath(name), isLocal: true, parse, signal, onSend };
+    const read = { method: "GET" as const, path: sequencePath(name), isLocal: true, parse, deadline, signal, onSend };
+    const { until } = deadline;
     await this.#caller.ensureChecked(until, signal);
     try {
       const { cache, high } = await this.#caller.call(read, now() + (until - now()) * ADVANCE_READ_SHARE);
@@ -100,21 +101,20 @@ export class Leases {
   /** Leases exactly `count` ids. After a discard it starts over once, because a copy may receive the same response. */
   async lease(name: string, count: number, key: string | undefined, limits: Limits): Promise<Grant> {
     if (key !== undefined) return this.#lease(name, count, { ...limits, key });
-    const deadlineMs = limits.until - now();
     const pending = { name, isDiscarded: false };
     this.#pending.add(pending);
     try {
       const grant = await this.#lease(name, count, { ...limits, isAbandoned: () => pending.isDiscarded });
       if (!pending.isDiscarded) return grant;
     } catch (error) {
-      if (!pending.isDiscarded || !isTransient(error) || now() >= limits.until) throw error;
+      if (!pending.isDiscarded || !isTransient(error) || now() >= limits.deadline.until) throw error;
     } finally {
       this.#pending.delete(pending);
     }
-    return this.#lease(name, count, { ...limits, deadlineMs });
+    return this.#lease(name, count, limits);
   }
 
-  async #lease(name: string, count: number, { key, until, ...controls }: LeaseControls): Promise<Grant> {
+  async #lease(name: string, count: number, { key, ...controls }: LeaseControls): Promise<Grant> {
     const history = this.#fence.history(name);
     const keys = this.#keys;
     const call = {
@@ -127,7 +127,7 @@ export class Leases {
       advice: key === undefined ? "retry the lease, which returns new ids and at worst leaves a gap" : undefined,
       parse: (response: Success) => parseLease(response, name, count),
     };
-    const { grant, isReplay } = await this.#caller.call(call, until).catch((error: unknown) => {
+    const { grant, isReplay } = await this.#caller.call(call).catch((error: unknown) => {
       if (!(history && error instanceof Refused && error.code === "unknown_sequence")) throw error;
       // A cluster never forgets a sequence. The node's hint to create it would repeat a counter's ids.
       this.#topology.repeatCheck();
@@ -155,8 +155,7 @@ export class Leases {
   }
 
   async #shrinkUntilGranted(name: string, refill: Refill, onUnknown: () => void): Promise<Grant> {
-    const { until, isAbandoned, onSend, onProblem } = refill;
-    const deadlineMs = until - now();
+    const { deadline, isAbandoned, onSend, onProblem } = refill;
     let { count } = refill;
     const isOptional = refill.kind === "topUp";
     const yieldsTo = (problem: Problem, earlierFailures: number): boolean => {
@@ -170,8 +169,7 @@ export class Leases {
     for (;;) {
       try {
         return await this.#lease(name, count, {
-          until,
-          deadlineMs,
+          deadline,
           isOptional,
           isAbandoned,
           onSend,

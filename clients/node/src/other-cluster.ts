@@ -21,7 +21,7 @@ import type { Nodes } from "./nodes.js";
 import type { Signal } from "./options.js";
 import { hasHostName, hostOf, type Resolver } from "./resolver.js";
 import { isGrant } from "./results.js";
-import { LAST_ADDRESS_HINT } from "./transport.js";
+import { LAST_ADDRESS_HINT, type Origin } from "./transport.js";
 
 const STATUS_PATH = "/v1/cluster";
 const OTHER_CLUSTER_HINT = "check where the URL leads, and that the nodes of this client's cluster are running";
@@ -106,14 +106,15 @@ export class OtherCluster {
     const mark = this.#resolver?.takeRefusal(node);
     const result = await this.#sender.attempt(node, request, timeoutMs, { cluster });
     if (cluster === undefined || !this.#isRefusal(request, result, cluster)) return result;
-    result.origin?.demote();
-    result.origin?.close();
-    this.#sender.closeIdle(node);
+    this.#leave(node, result.origin);
 
-    const { refreshWaitMs = DEFAULT_REFRESH_WAIT_MS, deadlineMs = timeoutMs, failedNodes = [], signal } = request;
-    const dnsProblem = await this.#resolver?.confirm(node, mark, { refreshWaitMs, timeoutMs: until - now(), signal });
-    if (dnsProblem !== undefined) return notSent(node, result, dnsProblem);
+    const { refreshWaitMs = DEFAULT_REFRESH_WAIT_MS, failedNodes = [], signal } = request;
+    if (result.origin?.dnsProblem !== undefined) {
+      const dnsProblem = await this.#resolver?.confirm(node, mark, { refreshWaitMs, timeoutMs: until - now(), signal });
+      if (dnsProblem !== undefined) return notSent(node, result, dnsProblem);
+    }
 
+    const deadlineMs = request.deadline?.totalMs ?? timeoutMs;
     const own = this.#fence.expected ?? cluster;
     const target = await this.#findTarget(node, own, { refreshWaitMs, deadlineMs, failedNodes, until, signal });
     if (!target) return notSent(node, result);
@@ -131,16 +132,29 @@ export class OtherCluster {
     };
   }
 
-  /** Sends a request of the cluster check, which names no cluster. Another cluster at a last address is unreachable. */
+  /**
+   * Sends a request of the cluster check, which names no cluster. Another cluster at a last address counts as an
+   * unreachable node until DNS has confirmed the name.
+   */
   async check(node: string, request: ApiRequest, timeoutMs: number): Promise<Success | Failure> {
     const cluster = this.#fence.expected;
+    const mark = this.#resolver?.takeRefusal(node);
+    const isConfirmed = this.#resolver?.hasAnswerSince(node, mark);
     const result = await this.#sender.attempt(node, request, timeoutMs);
-    const { origin } = result;
-    if (cluster === undefined || origin?.dnsProblem === undefined) return result;
-    if (!isFromOtherCluster(request, result, cluster) && !rejectsLatestToken(result)) return result;
-    // The connection stays open, so that a slow lookup can confirm its address.
-    origin.demote();
-    return notSent(node, result, origin.dnsProblem);
+    const dnsProblem = result.origin?.dnsProblem;
+    if (cluster === undefined || isConfirmed || dnsProblem === undefined) return result;
+    if (!this.#isRefusal(request, result, cluster)) return result;
+    this.#leave(node, result.origin);
+    this.#resolver?.noteRefusal(node, mark);
+    this.#resolver?.lookUp(hostOf(node));
+    return notSent(node, result, dnsProblem);
+  }
+
+  /** Closes the refusing connection and the URL's idle ones. The next one starts with another address. */
+  #leave(node: string, origin: Origin | undefined): void {
+    origin?.demote();
+    origin?.close();
+    this.#sender.closeIdle(node);
   }
 
   #isRefusal(request: ApiRequest, result: Success | Failure, cluster: string): boolean {

@@ -147,29 +147,39 @@ export class Resolver {
     name.demoted = [...others, address];
   }
 
-  /** Returns and clears the URL's mark. An attempt passes it to `confirm` if it is refused too. */
+  /** Returns and clears the URL's mark. An attempt puts it back if it is refused too. */
   takeRefusal(url: string): number | undefined {
     const mark = this.#refusals.get(url);
     if (mark !== undefined) this.#refusals.delete(url);
     return mark;
   }
 
+  /** Marks the URL after a refusal, and returns `mark` or else a new one. Concurrent attempts keep the earliest mark. */
+  noteRefusal(url: string, mark: number | undefined): number {
+    const since = mark ?? this.#answers;
+    this.#refusals.set(url, Math.min(since, this.#refusals.get(url) ?? since));
+    return since;
+  }
+
+  /** Returns whether there is a mark, and a lookup of the URL's name has succeeded since it was set. */
+  hasAnswerSince(url: string, mark: number | undefined): boolean {
+    return mark !== undefined && (this.last(hostOf(url))?.serial ?? 0) > mark;
+  }
+
   /**
-   * Records a refusal, and waits for a lookup unless one has succeeded since the URL's refusals began. Returns why DNS
-   * has not confirmed the name, or `undefined` if it has. An IP address needs no confirmation.
+   * Records a refusal at a last address, and waits for a lookup unless one has succeeded since the URL's refusals began.
+   * Returns why DNS has not confirmed the name, or `undefined` if it has.
    */
   async confirm(
     url: string,
     mark: number | undefined,
     { refreshWaitMs, timeoutMs, signal }: Pick<HttpRequest, "refreshWaitMs" | "timeoutMs" | "signal">,
   ): Promise<string | undefined> {
-    if (!hasHostName(url)) return undefined;
-    const since = mark ?? this.#answers;
-    this.#refusals.set(url, Math.min(since, this.#refusals.get(url) ?? since));
-    if (!this.#hasAnswerSince(url, since)) {
+    const since = this.noteRefusal(url, mark);
+    if (!this.hasAnswerSince(url, since)) {
       const lookup = this.lookUp(hostOf(url));
       await lookup.wait(Math.min(lookup.started + refreshWaitMs - uptime(), timeoutMs), signal);
-      if (!this.#hasAnswerSince(url, since)) return describe(lookup);
+      if (!this.hasAnswerSince(url, since)) return describe(lookup);
     }
     this.#refusals.delete(url);
     return undefined;
@@ -179,7 +189,7 @@ export class Resolver {
   order(usable: readonly string[], listed: readonly string[]): readonly string[] {
     if (this.#refusals.size === 0 && this.#failing.size === 0) return usable;
     const candidates = listed.filter((url) => usable.includes(url));
-    const isConfirmed = (url: string) => this.#hasAnswerSince(url, this.#refusals.get(url) ?? Infinity);
+    const isConfirmed = (url: string) => this.hasAnswerSince(url, this.#refusals.get(url));
     const isFirstFailing = usable[0] !== undefined && this.#failing.has(hostOf(usable[0]));
     const first =
       candidates.find(isConfirmed) ??
@@ -211,10 +221,6 @@ export class Resolver {
     const name = this.#names.get(host) ?? { demoted: [], watchers: new Set() };
     this.#names.set(host, name);
     return name;
-  }
-
-  #hasAnswerSince(url: string, mark: number): boolean {
-    return (this.last(hostOf(url))?.serial ?? 0) > mark;
   }
 
   /** Returns whether the latest lookup of the URL's name has ended with success. */

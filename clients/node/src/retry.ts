@@ -3,6 +3,7 @@
 import {
   type ApiRequest,
   backoff,
+  type Deadline,
   type Failure,
   moreInformative,
   refused,
@@ -12,7 +13,7 @@ import {
 } from "./attempt.js";
 import { now, withJitter } from "./clock.js";
 import { Fenced, type Problem, Unavailable, UnknownOutcome } from "./errors.js";
-import { ATTEMPT_TIME_MIN_MS, Attempts, type Deadline, type Ended } from "./hedging.js";
+import { ATTEMPT_TIME_MIN_MS, Attempts, type Ended } from "./hedging.js";
 import type { Nodes } from "./nodes.js";
 import type { Resolver } from "./resolver.js";
 import type { RetryBudget } from "./retry-budget.js";

@@ -316,10 +316,11 @@ export class Supply {
     const sizer = this.#sizer;
     const isCurrent = () => number === this.#refills;
     const timeMs = Math.max(this.#deadlineMs, this.#waiters.latestDeadline - now());
+    const totalMs = timeMs - Math.min(timeMs / 10, REFILL_LEAD_MS);
     const lease = this.#leases.refill(this.name, {
       kind,
       count: this.#nextCount(kind, sent),
-      until: now() + timeMs - Math.min(timeMs / 10, REFILL_LEAD_MS),
+      deadline: { until: now() + totalMs, totalMs },
       isAbandoned: () => this.#closed || !isCurrent(),
       onSend: () => (this.#sentRefill = number),
       onProblem: (problem) => (isCurrent() ? this.#lastProblem.record(problem) : undefined),

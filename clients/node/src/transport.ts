@@ -20,6 +20,8 @@ export interface HttpRequest {
   readonly knowsCluster: boolean;
   /** The one IP address to send the request to, on a connection that no other request uses. */
   readonly address: string | undefined;
+  /** Sets the action that runs once if another attempt starts while this one is in flight. */
+  readonly onHedge: ((action: () => void) => void) | undefined;
 }
 
 /** The pooled connection to a host name on which a response has arrived. */

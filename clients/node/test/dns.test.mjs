@@ -95,7 +95,7 @@ async function outage(t, { options, tls, addresses = [FIRST] } = {}) {
   const client = connect(t, `${tls ? "https" : "http"}://ids.test:${node.port}/ids`, options);
   await client.lease("photos");
   names.answer = FAILURE;
-  return { names, node, client };
+  return { names, node, client, addresses };
 }
 
 /** Waits for a call that fails for this cause. On a busy machine, a deadline may pass before an attempt reports it. */
@@ -230,6 +230,73 @@ test("a last address that sends no response does not hide the next address", asy
   assert.equal((await client.lease("photos")).first, 1_001n);
 });
 
+test("the hedge of an attempt at a silent last address goes to the next address", async (t) => {
+  const { node, client } = await outage(t, { addresses: [FIRST, SECOND] });
+  await scriptNode(t, SECOND, node.port);
+  node.intercept = () => true;
+
+  assert.equal((await client.lease("photos")).first, 1_001n);
+});
+
+test("a success at a last address needs a node's header or the sequence's name", async (t) => {
+  const { node, client } = await outage(t, { addresses: [FIRST, SECOND] });
+  const next = await scriptNode(t, SECOND, node.port);
+  const state = { sequence: "photos", start: 1, increment: 1, max_value: 9, cache: 0, max_lease: 9, remaining: 9 };
+  node.intercept = respond(200, { status: "up" });
+  next.intercept = respond(200, { ...state, high: null, next: 1 });
+  assert.equal((await client.show("photos")).maxLease, 9);
+
+  next.intercept = (_request, response) => response.setHeader("highwater-node", "1").end("{}");
+
+  await assert.rejects(client.show("photos"), { message: /invalid response/ });
+});
+
+test("a refusal on a connection to a fresh answer needs no lookup", async (t) => {
+  const { names, node, client } = await outage(t);
+  names.answer = [FIRST];
+  node.keepsAlive = true;
+  await client.lease("photos");
+  names.answer = FAILURE;
+  node.identity = RESTORED;
+
+  assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
+});
+
+/** Makes the next call repeat the cluster check. */
+async function requireCheck({ names, node, client, addresses }) {
+  names.answer = addresses;
+  node.intercept = respond(404, UNKNOWN_SEQUENCE);
+  await assert.rejects(client.lease("photos"), { code: "unknown_sequence" });
+  names.answer = FAILURE;
+  node.intercept = undefined;
+}
+
+test("the cluster check passes another cluster at the first of the last addresses", async (t) => {
+  const setup = await outage(t, { addresses: [FIRST, SECOND] });
+  const { node, client } = setup;
+  await scriptNode(t, SECOND, node.port);
+  await requireCheck(setup);
+  Object.assign(node, { identity: RESTORED, keepsAlive: true });
+
+  assert.equal((await client.lease("photos")).first, 1_001n);
+});
+
+test("a slow lookup confirms another cluster for the check, although each connection closes", async (t) => {
+  const setup = await outage(t);
+  const { names, node, client } = setup;
+  await requireCheck(setup);
+  names.answer = undefined;
+  node.identity = RESTORED;
+  // Each lookup ends only after the client has handled the response.
+  const { noteRefusal } = Resolver.prototype;
+  t.mock.method(Resolver.prototype, "noteRefusal", function (...args) {
+    queueMicrotask(() => names.release([FIRST]));
+    return noteRefusal.apply(this, args);
+  });
+
+  assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
+});
+
 test("a sequence of which the client has no ids is unknown at a last address too", async (t) => {
   const { node, client } = await outage(t);
   node.intercept = respond(404, UNKNOWN_SEQUENCE);
@@ -239,12 +306,9 @@ test("a sequence of which the client has no ids is unknown at a last address too
 
 test("the cluster check treats another cluster at a last address as unreachable", async (t) => {
   for (const intercept of [respond(200, RESTORED), respond(401, UNAUTHENTICATED)]) {
-    const { names, node, client } = await outage(t);
-    names.answer = [FIRST];
-    // This error makes the next call repeat the check.
-    node.intercept = respond(404, UNKNOWN_SEQUENCE);
-    await assert.rejects(client.lease("photos"), { code: "unknown_sequence" });
-    names.answer = FAILURE;
+    const setup = await outage(t);
+    const { node, client } = setup;
+    await requireCheck(setup);
     Object.assign(node, { intercept, requests: [] });
 
     await failsWith(client, /another cluster.*DNS lookup failed/);
@@ -328,7 +392,6 @@ test("only a lookup that succeeds after the first refusal confirms a name, and o
   assert.match(await refuse(LISTED), /DNS lookup failed/);
   names.answer = undefined;
   assert.match(await refuse(LISTED), /DNS lookup has not finished/);
-  assert.equal(await refuse(LITERAL), undefined);
 
   names.release([FIRST]);
   await nextTurn();

@@ -368,3 +368,21 @@ for (const hasShrunk of [false, true]) {
     assert.ok(requests.every(({ headers }) => headers["highwater-cluster"] === CLUSTER.cluster));
   });
 }
+
+test("a proxy with an unanswered attempt counts as running only for half of the deadline", async (t) => {
+  const restored = { cluster: "b".repeat(32), epoch: 2 };
+  const refusal = [0, 409, problem("other_cluster", false)];
+  const probe = ({ node, headers }) => {
+    if (!headers["highwater-cluster"]) return [0, 200, CLUSTER];
+    return node === "a" ? refusal : [0, 404, {}];
+  };
+  const respond = (request) => {
+    if (request.node === "b") return HANG;
+    return request.headers["highwater-cluster"] ? refusal : [0, 201, { ...grant(request), ...restored }];
+  };
+  const { client, requests, run } = open(t, "a:1,b:1", respond, { probe });
+
+  assert.equal((await run(client.lease("photos"))).cluster, restored.cluster);
+
+  assert.ok(requests.at(-1).time >= 2_500);
+});
