@@ -142,7 +142,7 @@ func (s sender) timedOut(ctx context.Context, awaited string) *Error {
 }
 
 // attempt requires a context with a deadline. failedNodes has the nodes at which an attempt of the
-// same call has failed.
+// same call counts as failed.
 func (s sender) attempt(ctx context.Context, node string, r request, failedNodes []string) (received response, failed *failure) {
 	r.cluster = s.fence.cluster()
 	if r.isUnnamed {
@@ -181,10 +181,23 @@ func (s sender) send(ctx context.Context, node string, r request) (response, *fa
 
 // isFromNode reports whether a node may have sent the response, and not another kind of server.
 func isFromNode(r request, received response, failed *failure) bool {
-	if failed != nil {
+	if received.status/100 != 2 {
 		return failed.problem != nil
 	}
-	return !r.isLease() || isGrant(received.body)
+	if r.isLease() {
+		return isGrant(received.body)
+	}
+	field := "cluster"
+	if r.sequence != "" {
+		field = "sequence"
+	}
+	return received.header.Get("Highwater-Node") != "" || hasField(received.body, field)
+}
+
+// hasField reports whether the text is a JSON object in which this field is not null.
+func hasField(text []byte, field string) bool {
+	var object map[string]any
+	return json.Unmarshal(text, &object) == nil && object[field] != nil
 }
 
 // otherServerFailure describes a response from a last address that no node sent. classified is the

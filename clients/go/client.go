@@ -177,7 +177,7 @@ func (c *Client) CreateSequence(ctx context.Context, name string, settings ...Se
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	isUnknown := false
-	create := request{method: http.MethodPut, path: sequencePath(name), body: body}
+	create := request{method: http.MethodPut, path: sequencePath(name), sequence: name, body: body}
 	received, err := c.caller.call(ctx, call{request: create, onUnknown: func() { isUnknown = true }})
 	if received.status == http.StatusCreated || isUnknown {
 		c.fence.forgetCache(name)

@@ -5,7 +5,6 @@ package highwater
 
 import (
 	"context"
-	"net"
 	"time"
 )
 
@@ -23,17 +22,12 @@ func (r *resolver) takeRefusal(node string) time.Time {
 	return since
 }
 
-// confirm returns nil if a lookup has succeeded since the node's refusals began, or does so within the
-// refresh wait. since is the result of takeRefusal before the refused attempt.
+// confirm returns nil if a lookup has succeeded since the refusals at the node's last addresses began,
+// or does so within the refresh wait. since is the result of takeRefusal before the refused attempt.
 func (r *resolver) confirm(ctx context.Context, node string, since time.Time) error {
-	host := hostOf(node)
-	if net.ParseIP(host) != nil {
-		return nil
-	}
-	if since.IsZero() {
-		since = time.Now()
-	}
-	if record := r.noteRefusal(node, since); record == nil || !record.hasSucceededAfter(since) {
+	since = r.noteRefusal(node, since)
+	if !r.hasAnswerSince(node, since) {
+		host := hostOf(node)
 		record, current := r.start(host)
 		current.awaitAtMost(ctx, refreshWait(timeLeft(ctx)))
 		if !record.hasSucceededAfter(since) {
@@ -44,19 +38,31 @@ func (r *resolver) confirm(ctx context.Context, node string, since time.Time) er
 	return nil
 }
 
-// noteRefusal keeps the earliest time of concurrent attempts. It returns the record of the node's
-// name, or nil if the client has forgotten the node.
-func (r *resolver) noteRefusal(node string, since time.Time) *hostRecord {
+// noteRefusal records and returns the time of the node's first unconfirmed refusal, which is now if
+// since is zero. It keeps the earliest time of concurrent attempts.
+func (r *resolver) noteRefusal(node string, since time.Time) time.Time {
+	if since.IsZero() {
+		since = time.Now()
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	record := r.hosts[hostOf(node)]
 	if record == nil {
-		return nil
+		return since
 	}
 	if other, ok := record.refusedSince[node]; !ok || since.Before(other) {
 		record.refusedSince[node] = since
 	}
-	return record
+	return since
+}
+
+// hasAnswerSince reports whether a lookup of the node's name has succeeded after a refusal. The zero
+// time stands for no refusal.
+func (r *resolver) hasAnswerSince(node string, since time.Time) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	record := r.hosts[hostOf(node)]
+	return !since.IsZero() && record != nil && record.hasSucceededAfter(since)
 }
 
 // firstNode returns the usable node at which a call starts. That is normally the first one.

@@ -45,12 +45,6 @@ func TestConcurrentRefusalsKeepTheEarliestTime(t *testing.T) {
 	equal(t, r.takeRefusal("http://ids.test:1"), earliest)
 }
 
-func TestIPAddressIsAlwaysConfirmed(t *testing.T) {
-	r, _ := heldResolver(t)
-	succeed(confirmNow(r, "http://127.0.0.1:1", time.Time{}))
-	succeed(confirmNow(r, "https://[::1]:1/ids", time.Time{}))
-}
-
 func TestCallStartsAtAConfirmedURLOrAtANameThatResolves(t *testing.T) {
 	const ip, listed, first, learned = "http://127.0.0.1", "http://ids.test", "http://first.test", "http://learned.test"
 	r, lookups := heldResolver(t)

@@ -203,6 +203,49 @@ func TestCheckIgnoresAnotherClusterAtALastAddressUntilDNSConfirmsIt(t *testing.T
 	}
 	equal(t, state(), nodeDown)
 
-	n.addresses.Store(&[]net.IPAddr{serverAddress})
-	waitUntil(t, func() bool { return state() == nodeMember })
+	// The next connection uses a last address too, so only the mark can confirm it.
+	n.answerOnce(serverAddress)
+	equal(t, state(), nodeMember)
+	equal(t, state(), nodeDown)
+}
+
+func TestRefusalOnAConnectionToAFreshAnswerNeedsNoLookup(t *testing.T) {
+	var isRestored atomic.Bool
+	n := inDNSOutage(t, httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if isRestored.Load() && r.Header.Get("Highwater-Cluster") != "" {
+			writeRejection(w, "other_cluster", "")
+		} else {
+			fmt.Fprint(w, `{"sequence":"photos"}`)
+		}
+	})), "ids.test", Config{})
+	read := request{method: http.MethodGet, path: sequencePath("photos"), sequence: "photos", callTimeout: patience}
+	n.attempt(read)
+	n.answerOnce(serverAddress)
+	isRestored.Store(true)
+
+	_, failed := n.attempt(read)
+
+	equal(t, failed, nil)
+}
+
+func TestSuccessIsFromANodeOnlyWithItsHeaderOrTheExpectedField(t *testing.T) {
+	create := request{method: http.MethodPut, path: sequencePath("photos"), sequence: "photos"}
+	for _, test := range []struct {
+		request    request
+		node, body string
+		isFromNode bool
+	}{
+		{create, "", `{"status":"up"}`, false},
+		{create, "", `{"cluster":"a"}`, false},
+		{create, "", `{"sequence":"photos"}`, true},
+		{create, "1", "{}", true},
+		{clusterRequest, "", `{"status":"up"}`, false},
+		{clusterRequest, "", `{"cluster":"a"}`, true},
+		{leaseRequest, "1", `{"sequence":"photos"}`, false},
+	} {
+		received := response{status: 200, header: http.Header{"Highwater-Node": {test.node}}, body: []byte(test.body)}
+		if isFromNode(test.request, received, nil) != test.isFromNode {
+			t.Errorf("wrong result for %s to %q", test.body, test.request.path)
+		}
+	}
 }

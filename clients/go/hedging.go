@@ -2,6 +2,7 @@ package highwater
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 )
 
@@ -23,6 +24,8 @@ type attempt struct {
 	finished time.Time
 	received response
 	failed   *failure
+	// connection carries the request. It is nil before that, and after the attempt has been hedged.
+	connection atomic.Pointer[connection]
 }
 
 // attempts runs the concurrent attempts of one request, and has the schedule that limits their
@@ -36,6 +39,8 @@ type attempts struct {
 	delay   time.Duration
 	// lastStart is the time after which no retry or hedge should start.
 	lastStart time.Time
+	// halfway is the time at which half of the call's whole timeout has passed.
+	halfway time.Time
 	// inFlight has the attempts that have not been received from ended, the oldest first.
 	inFlight []*attempt
 	ended    chan *attempt
@@ -49,6 +54,7 @@ func (s sender) newAttempts(ctx context.Context, r request, timeout time.Duratio
 		request:   r,
 		delay:     lesser(s.hedgeDelayMax, timeout/3),
 		lastStart: deadline.Add(-clamp(timeout/50, attemptTimeMin, retryTimeMax)),
+		halfway:   deadline.Add(-r.callTimeout / 2),
 		ended:     make(chan *attempt),
 	}
 	a.ctx, a.cancel = context.WithCancel(ctx)
@@ -96,12 +102,28 @@ func (a *attempts) start(node string, failedNodes []string) {
 	r := a.request
 	r.isHedged = !a.isIdle()
 	current := &attempt{node: node, started: time.Now()}
+	r.onConnection = current.connection.Store
+	for _, silent := range a.inFlight {
+		a.leaveLastAddress(silent)
+		// A proxy whose nodes hang would otherwise keep the client from a restored cluster permanently.
+		if !current.started.Before(a.halfway) {
+			failedNodes = append(failedNodes, silent.node)
+		}
+	}
 	a.inFlight = append(a.inFlight, current)
 	go func() {
 		current.received, current.failed = a.sender.attempt(a.ctx, node, r, failedNodes)
 		current.finished = time.Now()
 		a.ended <- current
 	}()
+}
+
+// leaveLastAddress makes the next connection start with another address if a hedged attempt is at a
+// last address, which may belong to a server that never responds.
+func (a *attempts) leaveLastAddress(hedged *attempt) {
+	if conn := hedged.connection.Swap(nil); conn != nil && conn.lookupErr() != nil {
+		a.sender.transport.leave(hedged.node, conn.address)
+	}
 }
 
 // next returns the next attempt that ends, or nil if none is in flight.

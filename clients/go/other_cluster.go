@@ -18,7 +18,7 @@ import (
 const otherClusterHint = "check that this URL and its DNS records lead only to this client's cluster"
 
 // sendNamed sends an attempt that names the client's cluster, if the client knows one. failedNodes
-// has the nodes at which an attempt of the same call has failed.
+// has the nodes at which an attempt of the same call counts as failed.
 func (s sender) sendNamed(ctx context.Context, node string, r request, failedNodes []string) (response, *failure) {
 	refusedSince := s.resolver.takeRefusal(node)
 	received, failed := s.send(ctx, node, r)
@@ -26,8 +26,10 @@ func (s sender) sendNamed(ctx context.Context, node string, r request, failedNod
 		return received, failed
 	}
 	s.transport.leave(node, received.address)
-	if err := s.resolver.confirm(ctx, node, refusedSince); err != nil {
-		return response{}, unconfirmedRefusal(node, r.cluster, err)
+	if received.isFromLastAddress() {
+		if err := s.resolver.confirm(ctx, node, refusedSince); err != nil {
+			return response{}, unconfirmedRefusal(node, r.cluster, err)
+		}
 	}
 	address, mayLeave := s.searchOwnCluster(ctx, node, received.address, r, failedNodes)
 	if !mayLeave {
@@ -44,6 +46,21 @@ func (s sender) sendNamed(ctx context.Context, node string, r request, failedNod
 	}
 	// The fence rejects an older node's grant, and its rejection ends the call.
 	return received, failed
+}
+
+// sendCheck sends a request of the cluster check. A last address that seems to lead to another cluster
+// counts as unreachable until DNS has confirmed the name.
+func (s sender) sendCheck(ctx context.Context, node string, r request) (response, *failure) {
+	refusedSince := s.resolver.takeRefusal(node)
+	isConfirmed := s.resolver.hasAnswerSince(node, refusedSince)
+	received, failed := s.send(ctx, node, r)
+	if isConfirmed || !received.isFromLastAddress() || !s.isRefusal(r, received, failed) {
+		return received, failed
+	}
+	s.transport.leave(node, received.address)
+	s.resolver.noteRefusal(node, refusedSince)
+	s.resolver.start(hostOf(node))
+	return response{}, unconfirmedRefusal(node, r.cluster, received.lookupErr)
 }
 
 // isRefusal reports whether a response shows that the node is not in the cluster that the request named.

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -98,7 +99,11 @@ type addressedTransport struct {
 	// FakeCluster supplies the methods other than send.
 	FakeCluster
 	serve func(ctx context.Context, node string, r request) (response, *failure)
+	// avoided has the address that the client has left most recently.
+	avoided atomic.Pointer[net.IPAddr]
 }
+
+func (a *addressedTransport) leave(_ string, address net.IPAddr) { a.avoided.Store(&address) }
 
 func (a *addressedTransport) send(ctx context.Context, node string, r request, _ string) (response, *failure) {
 	return a.serve(ctx, node, r)
@@ -173,6 +178,57 @@ func TestLateAttemptGivesTheNodesTheirFullTimeAndDoesNotLeaveAtItsDeadline(t *te
 
 	equal(t, mayLeave, false)
 	equal(t, receive(t, timeouts), time.Hour/4)
+}
+
+func TestProxyWithAnUnansweredAttemptCountsOnlyForHalfOfTheTimeout(t *testing.T) {
+	const proxy = "http://member.test"
+	for callTimeout, mayLeave := range map[time.Duration]bool{patience: false, 3 * patience: true} {
+		s := senderOfClusterA(t, "", func(ctx context.Context, node string, r request) (response, *failure) {
+			switch {
+			case node == proxy && r.isLease():
+				return exchange{ctx: ctx}.hang()
+			case node == proxy:
+				return reply(http.StatusNotFound, "")
+			case r.isUnnamed:
+				return reply(http.StatusCreated, otherGrantBody)
+			}
+			return reply(http.StatusConflict, otherClusterBody)
+		})
+		ctx, cancel := context.WithTimeout(background, patience)
+		defer cancel()
+		r := leaseRequest
+		r.callTimeout = callTimeout
+		a := s.newAttempts(ctx, r, patience)
+		a.start(proxy, nil)
+
+		// The client also asks the learned members, because the refusing URL is not listed.
+		a.start("http://unlisted.test", nil)
+
+		equal(t, a.next().failed == nil, mayLeave)
+		a.stop()
+	}
+}
+
+func TestHedgeLeavesTheAddressOfASilentAttemptOnlyIfItIsALastOne(t *testing.T) {
+	for _, lookupErr := range []error{nil, errNoSuchHost} {
+		sent := make(chan bool, 2)
+		source := resolution{lookupErr: lookupErr}
+		s := senderOfClusterA(t, "", func(ctx context.Context, _ string, r request) (response, *failure) {
+			r.onConnection(&connection{address: serverAddress, source: source})
+			sent <- true
+			return exchange{ctx: ctx}.hang()
+		})
+		ctx, cancel := context.WithTimeout(background, patience)
+		defer cancel()
+		a := s.newAttempts(ctx, leaseRequest, patience)
+		a.start("http://ids.test", nil)
+		receive(t, sent)
+
+		a.start("http://ids.test", nil)
+
+		equal(t, s.transport.(*addressedTransport).avoided.Load() != nil, lookupErr != nil)
+		a.stop()
+	}
 }
 
 func TestSearchOfAClosedClientDoesNotLeaveTheCluster(t *testing.T) {

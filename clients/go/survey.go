@@ -123,18 +123,6 @@ func (s sender) survey(ctx context.Context, nodes []string, pinned string, last 
 	}
 }
 
-// sendCheck sends a request of the cluster check. A last address that seems to lead to another cluster
-// counts as unreachable.
-func (s sender) sendCheck(ctx context.Context, node string, r request) (response, *failure) {
-	received, failed := s.send(ctx, node, r)
-	if !received.isFromLastAddress() || !s.isRefusal(r, received, failed) {
-		return received, failed
-	}
-	// The next probe reuses the connection, so only this lookup can confirm or replace its address.
-	s.resolver.start(hostOf(node))
-	return response{}, unconfirmedRefusal(node, r.cluster, received.lookupErr)
-}
-
 // probeUntilSettled reports the result of each probe. A slow probe is hedged, because a proxy may
 // have sent it to a frozen node.
 func (s sender) probeUntilSettled(ctx context.Context, node, pinned string, updates chan<- report) {

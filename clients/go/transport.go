@@ -29,7 +29,7 @@ const (
 type request struct {
 	method string
 	path   string
-	// sequence is the sequence that the request leases from or reads, if any.
+	// sequence is the sequence that the path names, if any.
 	sequence string
 	// isLocal lets a node serve a read from its own state, without a quorum.
 	isLocal bool
@@ -49,6 +49,8 @@ type request struct {
 	isUnnamed bool
 	// address, unless it is nil, makes the request use a connection of its own to this address.
 	address *net.IPAddr
+	// onConnection, unless it is nil, receives the connection before the request is written to it.
+	onConnection func(*connection)
 }
 
 func (r request) isLease() bool { return r.method == http.MethodPost }
@@ -160,6 +162,10 @@ func (t *httpTransport) send(ctx context.Context, node string, r request, secret
 		return response{}, dialFailure(node, target, err)
 	}
 	if err != nil {
+		// A canceled attempt is no evidence against its address.
+		if used.lookupErr() != nil && ctx.Err() != context.Canceled {
+			t.leave(node, used.address)
+		}
 		return response{}, networkFailure(maybeApplied, "%s sent no complete response (%v)", node, err, hintFor(err))
 	}
 	received.address = used.address
@@ -181,6 +187,9 @@ func deliverRequest(ctx context.Context, pool *http.Transport, node string, r re
 			state.hasSkipped.Store(true)
 		} else {
 			state.used.Store(conn)
+			if r.onConnection != nil {
+				r.onConnection(conn)
+			}
 		}
 	}}
 	ctx = httptrace.WithClientTrace(ctx, trace)
