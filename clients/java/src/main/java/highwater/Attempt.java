@@ -21,7 +21,7 @@ final class Attempt {
     final long until;
     /** Whether another attempt of the same request was in flight at the start. */
     final boolean isHedge;
-    /** The nodes at which an attempt of the same request had failed at the start. */
+    /** The nodes at which an attempt of the same request counted as failed at the start. */
     final Set<Node> failedNodes;
     /** The only address to use, on a connection that serves no other attempt. It is null for an ordinary attempt. */
     final InetSocketAddress address;

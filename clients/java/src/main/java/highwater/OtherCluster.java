@@ -39,7 +39,9 @@ final class OtherCluster {
         }
         sender.avoid(attempt.node, reply);
         try {
-            resolver.confirm(attempt, mark);
+            if (reply.isFromLastAddress()) {
+                resolver.confirm(attempt, mark);
+            }
         } catch (IOException failure) {
             String message = attempt.node + " leads to another cluster, at an address that DNS has not confirmed";
             return Reply.notSent(message + " (" + failure + ")", "check DNS, because the address may be outdated",
@@ -54,16 +56,22 @@ final class OtherCluster {
 
     /**
      * Sends one attempt of the cluster check, which names no cluster. Another cluster at a last address counts as an
-     * unreachable node. Its connection stays open, so that a slow lookup can confirm it for a later attempt.
+     * unreachable node until DNS has confirmed the name.
      */
     Reply sendCheck(Attempt attempt) {
+        Node node = attempt.node;
+        long mark = resolver.takeMark(node);
+        boolean isConfirmed = resolver.hasAnswerSince(node, mark);
         Reply reply = sender.send(Request.CLUSTER, attempt, null);
         String cluster = fence.cluster();
-        if (cluster != null && reply.isFromLastAddress()
-                && (reply.isUnauthenticated() || reply.reportsOtherThan(cluster))) {
-            return Reply.notSent(attempt.node + " belongs to another cluster", Resolver.LAST_ADDRESS_HINT, null);
+        if (cluster == null || isConfirmed || !reply.isFromLastAddress()
+                || !isRefusal(Request.CLUSTER, reply, cluster)) {
+            return reply;
         }
-        return reply;
+        sender.avoid(node, reply);
+        resolver.putMark(node, mark);
+        resolver.startLookup(node.host());
+        return Reply.notSent(node + " belongs to another cluster", Resolver.LAST_ADDRESS_HINT, null);
     }
 
     private boolean isRefusal(Request request, Reply reply, String cluster) {

@@ -95,16 +95,18 @@ final class Resolver {
         return mark == null ? NO_MARK : mark;
     }
 
+    /** Marks the URL after a refusal, and returns its earliest mark. {@code taken} is from {@link #takeMark}. */
+    long putMark(Node node, long taken) {
+        return marks.merge(node, Math.min(taken, answers.get()), Math::min);
+    }
+
     /**
-     * Confirms the name of a URL that has refused the attempt: a lookup must have succeeded since its refusals began.
+     * Confirms the name after a refusal at a last address: a lookup must have succeeded since the URL's refusals began.
      * Otherwise this throws the lookup's failure, and leaves the URL marked. {@code taken} is from {@link #takeMark}.
      */
     void confirm(Attempt attempt, long taken) throws IOException {
         Node node = attempt.node;
-        if (node.hasIpAddress()) {
-            return;
-        }
-        long mark = marks.merge(node, Math.min(taken, answers.get()), Math::min);
+        long mark = putMark(node, taken);
         if (!hasAnswerSince(node, mark)) {
             Run<Found> lookup = refresh(attempt);
             if (!hasAnswerSince(node, mark)) {
@@ -144,7 +146,8 @@ final class Resolver {
         return name != null && name.resolves();
     }
 
-    private boolean hasAnswerSince(Node node, long mark) {
+    /** Returns whether a lookup of the node's name has succeeded since the mark was set. */
+    boolean hasAnswerSince(Node node, long mark) {
         HostName name = names.get(node.host());
         Found last = name == null ? null : name.last();
         return last != null && last.serial() > mark;
@@ -171,7 +174,8 @@ final class Resolver {
         return nodes.known().contains(node) ? names.get(node.host()) : null;
     }
 
-    private synchronized Run<Found> startLookup(String host) {
+    /** Returns the name's lookup in flight, and starts one if there is none. */
+    synchronized Run<Found> startLookup(String host) {
         if (!names.containsKey(host)) {
             forgetFormerNodes();
             names.put(host, new HostName(

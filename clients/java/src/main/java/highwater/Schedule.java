@@ -3,6 +3,7 @@ package highwater;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.Comparator;
+import java.util.HashSet;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
@@ -32,6 +33,8 @@ final class Schedule {
     final long until;
     /** From this time on, no retry or hedge starts. */
     final long cutoff;
+    /** The time at which half of the call's whole deadline has passed. */
+    private final long halfway;
     private final long hedgeDelay;
     private final Map<Node, Candidate> candidates = new LinkedHashMap<>();
     /** The oldest first. */
@@ -42,6 +45,7 @@ final class Schedule {
     Schedule(List<Node> nodes, Timing timing, long until) {
         this.until = until;
         this.cutoff = until - timing.retryTimeMin();
+        this.halfway = until - timing.deadline() / 2;
         this.hedgeDelay = timing.hedgeDelay();
         nodes.forEach(node -> candidates.put(node, new Candidate(node)));
     }
@@ -70,7 +74,7 @@ final class Schedule {
     Attempt start(long now) {
         Candidate candidate = nextCandidate(now);
         candidate.readyAt = now;
-        var attempt = new Attempt(candidate.node, now, until, !inFlight.isEmpty(), failed);
+        var attempt = new Attempt(candidate.node, now, until, !inFlight.isEmpty(), failedNodes(now));
         inFlight.add(attempt);
         return attempt;
     }
@@ -89,6 +93,17 @@ final class Schedule {
         candidate.readyAt = Math.max(candidate.readyAt, now + failure.backoff(candidate.failures));
         candidate.failures++;
         failed = candidates.keySet().stream().filter(one -> failures(one) > 0).collect(Collectors.toSet());
+    }
+
+    /** Returns the nodes with a failure, and from {@link #halfway} on also those with an attempt in flight. */
+    private Set<Node> failedNodes(long now) {
+        if (now < halfway) {
+            return failed;
+        }
+        // A proxy whose nodes hang would otherwise keep the client from a restored cluster permanently.
+        var nodes = new HashSet<>(failed);
+        inFlight.forEach(silent -> nodes.add(silent.node));
+        return nodes;
     }
 
     /** Returns the node that can be tried soonest. One without an attempt in flight wins a tie. */

@@ -109,10 +109,15 @@ final class Sender {
     }
 
     private static boolean isFromNode(Request request, Reply reply) {
-        if (reply.kind() == Reply.Kind.SUCCESS && request.isLease()) {
-            return reply.body().hasInteger("first") && !reply.body().text("cluster").isEmpty();
+        Json body = reply.body();
+        if (reply.status() >= 300) {
+            return body != null;
         }
-        return reply.body() != null;
+        if (request.isLease()) {
+            return body != null && body.hasInteger("first") && !body.text("cluster").isEmpty();
+        }
+        String field = request.sequence().isEmpty() ? "cluster" : "sequence";
+        return reply.headers().containsKey("highwater-node") || body != null && body.has(field);
     }
 
     /** Returns the failure for a response from a last address, which may belong to another service by now. */

@@ -30,7 +30,7 @@ import org.junit.jupiter.api.Test;
 class ResolverTest extends Support {
     private static final String FIRST = "127.0.0.1";
     private static final String SECOND = "127.0.0.2";
-    private static final Sender.Request READ = new Sender.Request("GET", "/read", "", null);
+    private static final Sender.Request READ = new Sender.Request("GET", "/v1/sequences/read", "", null);
     /** With this hedge delay, the refresh wait does not expire. */
     private static final Timing PATIENT = new Timing(PATIENCE.toMillis(), 4 * PATIENCE.toMillis());
     /** With this hedge delay, the refresh wait is 0. */
@@ -74,9 +74,10 @@ class ResolverTest extends Support {
         server.setExecutor(Background.THREADS);
         server.createContext("/", exchange -> {
             connections.add(exchange.getRemoteAddress().getPort());
-            var own = new Response(200, Map.of(), "{\"address\":\"" + address + "\"}");
+            var own = new Response(200, Map.of(), "{\"sequence\":\"read\",\"address\":\"" + address + "\"}");
             Response response = override != null && address.equals(FIRST) ? override : own;
             byte[] body = response.body().getBytes(UTF_8);
+            response.headers().forEach(exchange.getResponseHeaders()::add);
             if (!keepsAlive) {
                 exchange.getResponseHeaders().add("connection", "close");
             }
@@ -320,7 +321,6 @@ class ResolverTest extends Support {
 
     @Test
     void checkIgnoresAnotherClusterAtLastAddressUntilDnsConfirmsIt() throws Exception {
-        keepsAlive = true;
         beginOutage(PATIENT, FAILING);
         for (Response response : List.of(rejection("unauthenticated"), member("restored"))) {
             override = response;
@@ -332,6 +332,46 @@ class ResolverTest extends Support {
         dns = FAILING;
 
         assertEquals(Reply.Kind.SUCCESS, otherCluster().sendCheck(attempt(node)).kind());
+        assertBlamesDns("another cluster", otherCluster().sendCheck(attempt(node)));
+    }
+
+    @Test
+    void checkLeavesLastAddressOfAnotherCluster() throws Exception {
+        listen(SECOND);
+        keepsAlive = true;
+        dns = answering(FIRST, SECOND);
+        beginOutage(PATIENT, FAILING);
+        override = member("restored");
+
+        assertBlamesDns("another cluster", otherCluster().sendCheck(attempt(node)));
+
+        assertReaches(SECOND, send());
+    }
+
+    @Test
+    void refusalOnConnectionToFreshAnswerNeedsNoLookup() {
+        keepsAlive = true;
+        connect(PATIENT);
+        send();
+        dns = FAILING;
+        override = rejection("other_cluster");
+
+        Reply reply = otherCluster().send(READ, attempt(node));
+
+        assertTrue(reply.message().contains("is pinned"), reply.describe());
+    }
+
+    @Test
+    void successAtLastAddressNeedsHeaderOfNodeOrExpectedField() {
+        beginOutage(PATIENT, FAILING);
+
+        override = new Response(200, Map.of(), "{\"status\":\"up\"}");
+        assertBlamesDns("HTTP 200", send());
+        assertBlamesDns("HTTP 200", sender.send(Sender.Request.CLUSTER, attempt(node), null));
+        override = member("own");
+        assertBlamesDns("HTTP 200", send());
+        override = new Response(200, Map.of("highwater-node", "1"), "{}");
+        assertEquals(Reply.Kind.SUCCESS, send().kind());
     }
 
     @Test

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Set;
 import org.junit.jupiter.api.Test;
 
 /** When and where attempts start. The tests supply the times. */
@@ -51,6 +52,15 @@ class ScheduleTest {
         assertEquals(List.of(A, B, C, A, B), attempts.stream().map(attempt -> attempt.node).toList());
         assertFalse(attempts.get(0).isHedge);
         assertTrue(attempts.stream().skip(1).allMatch(attempt -> attempt.isHedge && attempt.until == 10_000));
+    }
+
+    @Test
+    void unansweredAttemptCountsAsFailedAfterHalfOfTheDeadline() {
+        Schedule schedule = schedule(5_000, A, B, C);
+        schedule.start(0);
+
+        assertEquals(Set.of(), schedule.start(2_499).failedNodes);
+        assertEquals(Set.of(A, B), schedule.start(2_500).failedNodes);
     }
 
     @Test
