@@ -74,7 +74,7 @@ def rust(_directory):
     return ["env", "HIGHWATER_TEST_IS_DRIVER=1", binary, "--exact", test, "--nocapture", "--quiet"]
 
 
-CAPABILITIES = {"fork", "atomic_batches", "changes", "unsigned_ids", "variables"}
+CAPABILITIES = {"fork", "atomic_batches", "changes", "fenced_without_grant", "unsigned_ids", "variables"}
 AGENT_OUTAGE = OutageWords("the reserve of {name} covers", "the refill of {name} works again")
 NODE_OUTAGE = OutageWords("cannot refill sequence {name}; its reserve has", "refills of sequence {name} succeed again")
 CLIENTS = {
@@ -84,7 +84,7 @@ CLIENTS = {
     "python_asyncio": Client(python("python_asyncio.py"), CAPABILITIES),
     "node": Client(node, CAPABILITIES - {"fork"}, NODE_OUTAGE),
     "go": Client(go, CAPABILITIES - {"fork", "changes"}),
-    "java": Client(java, {"atomic_batches", "variables"}),
+    "java": Client(java, {"atomic_batches", "fenced_without_grant", "variables"}),
 }
 
 

@@ -62,7 +62,9 @@ fn connection_advice(failure: ConnectionFailure) -> &'static str {
         F::NotAtLastAddress => {
             "check that the node is running, and check this machine's DNS servers"
         }
-        F::OtherCluster => "check that the other nodes are ready, and correct the address or DNS",
+        F::OtherCluster => {
+            "check that the client's cluster is ready, and where this address, its DNS name or its proxy leads"
+        }
         F::TimedOut | F::NoRoute => {
             "check that the host is up and that no firewall blocks the port"
         }

@@ -159,8 +159,9 @@ impl Client {
             self.shared().check.repeat_if_provisional();
             return failure(reply, ConnectionFailure::OtherCluster.message().to_owned());
         };
-        if self.shared().fence.pinned().is_some() {
-            return pin_error(reply.outcome, attempt, cluster);
+        // A pinned client's lease ends in `ClientError::Fenced`, which must contain a grant.
+        if self.shared().fence.pinned().is_some() && !attempt.request.is_lease() {
+            return pin_error(reply.outcome, attempt.node, cluster);
         }
         let unnamed = Attempt {
             cluster: None,
@@ -290,17 +291,15 @@ fn failure(refusal: Reply, cause: String) -> AttemptOutcome {
     }
 }
 
-/// Turns a refusal into the result that ends the call of a pinned client.
-fn pin_error(refusal: AttemptOutcome, attempt: &Attempt<'_>, pinned: &str) -> AttemptOutcome {
-    match &refusal {
-        // The fence rejects a grant.
-        AttemptOutcome::Success(_) if attempt.request.is_lease() => return refusal,
+/// Turns a refusal into the rejection that ends a pinned client's read or change.
+fn pin_error(refusal: AttemptOutcome, node: &NodeUrl, pinned: &str) -> AttemptOutcome {
+    match refusal {
         AttemptOutcome::Rejected(problem) if problem.code != ProblemCode::OtherCluster.name() => {
-            return refusal;
+            AttemptOutcome::Rejected(problem)
         }
-        _ => {}
+        _ => {
+            let detail = format!("{node} does not belong to cluster {pinned}");
+            AttemptOutcome::Rejected(mismatch(detail, hint::CHECK_PIN))
+        }
     }
-    let node = attempt.node;
-    let detail = format!("cluster {pinned} is not available, and {node} belongs to another one");
-    AttemptOutcome::Rejected(mismatch(detail, hint::CHECK_PIN))
 }

@@ -71,7 +71,9 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
         F::NotAtLastAddress => {
             "check that the node is running, and check this machine's DNS servers"
         }
-        F::OtherCluster => "check that the other nodes are ready, and correct --url or DNS",
+        F::OtherCluster => {
+            "after a restore, run the command again; otherwise check where --url, its DNS name or its proxy leads"
+        }
         F::TimedOut | F::NoRoute => {
             "check the address in --url, that the host is up, and that no firewall blocks the port"
         }

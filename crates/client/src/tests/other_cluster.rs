@@ -117,14 +117,30 @@ async fn learned_member_keeps_only_a_pinned_client_whose_listed_url_refuses() {
 }
 
 #[tokio::test]
-async fn pinned_client_fails_without_an_unnamed_request() {
+async fn pinned_client_sends_no_unnamed_change() {
     let stub = Stub::start([granted(), refusal()]).await;
     let client = running_client(Client::builder().cluster_id("c"), &[&stub]).await;
     stub.reply_to_probes([refusal()]);
 
-    let error = lease(&client).await.unwrap_err();
+    let revoked = client.tokens().revoke(&"worker".parse().unwrap()).await;
 
+    let error = revoked.unwrap_err();
     assert!(matches!(error, ClientError::Refused { .. }), "{error}");
     assert_eq!(error.problem().unwrap().code, "cluster_mismatch");
     assert!(!stub.named_clusters().contains(&None));
+}
+
+#[tokio::test]
+async fn pinned_client_is_fenced_once_and_then_sends_no_lease() {
+    let stub = Stub::start([granted(), refusal(), grant_from("new", 2, 100)]).await;
+    let client = running_client(Client::builder().cluster_id("c"), &[&stub]).await;
+    stub.reply_to_probes([refusal(), member_of("new", 2)]);
+
+    let first = lease(&client).await.unwrap_err();
+    let requests = stub.requests().len();
+    let second = lease(&client).await.unwrap_err();
+
+    assert!(matches!(first, ClientError::Fenced { .. }), "{first}");
+    assert_eq!(second.problem().unwrap().code, "cluster_mismatch");
+    assert_eq!(stub.requests().len(), requests);
 }
