@@ -15,6 +15,8 @@ from tools import INSTALLED_MANUAL, ROOT, TOOLS, run
 SOURCE = ROOT / "clients/go"
 APP = Path(__file__).resolve().parent / "apps/go_app.go"
 ENVIRONMENT = {**os.environ, "GOCACHE": str(TOOLS / "go-cache"), "GOFLAGS": "-buildvcs=false", "GOPROXY": "off"}
+# Without a module cache, Go takes every directory for a part of it, and never notices a new or deleted file.
+ENVIRONMENT["GOMODCACHE"] = str(TOOLS / "go-modules")
 KILLS = int(os.environ.get("HIGHWATER_TEST_PYTHON_KILLS", "2"))
 WORKERS = 3
 GOROUTINES = 4
