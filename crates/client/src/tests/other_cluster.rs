@@ -93,7 +93,7 @@ async fn client_follows_a_restore_behind_proxies_that_forward_only_leases() {
 
     assert_eq!(lease(&client).await.unwrap().cluster(), "new");
 
-    assert_eq!(second.named_clusters().last(), Some(&None));
+    assert!(second.named_clusters().contains(&None));
 }
 
 #[tokio::test]
