@@ -144,6 +144,7 @@ trigger() { identifier "${prefix}_$1"; }
 # Reads a shard into these arrays. A number is 0 if the shard lacks its source.
 #   key                           The quoted AUTO_INCREMENT column, which is empty once it is retired
 #   id_column, type_max           That column, or else the only integer column that is primary or unique, and its limit
+#   version                       The server's version
 #   counter, stride               The table's counter, and the server's auto_increment_increment
 #   stored, stored_below          The highest stored id, and the highest one below the bands
 #   band_first, band_last         The shard's band
@@ -158,13 +159,13 @@ read_shard() {
     # SQL joins adjacent strings, so a suffix completes the trigger's name.
     # The upper bits of UUID_SHORT() are the server's start time, which tells copies of a machine apart.
     row=$(sql "$i" "SELECT HEX(CONCAT_WS(' ', @@hostname, @@port, @@datadir, @@server_id, UUID_SHORT() >> 24, DATABASE())),
-        @@read_only IN ('0', 'OFF'), @@auto_increment_increment, COALESCE(engine, 'none'), COALESCE(auto_increment, 1),
+        @@version, @@read_only IN ('0', 'OFF'), @@auto_increment_increment, COALESCE(engine, 'none'), COALESCE(auto_increment, 1),
         ($body '_explicit_id'), ($body '_generated_id'), ($body '_require_id') IS NOT NULL,
         (SELECT CONCAT(column_type, '\t', column_name) FROM information_schema.columns
           WHERE $this_table AND extra LIKE '%auto_increment%')
       FROM information_schema.tables WHERE $this_table //")
     [[ -n $row ]] || fail "${shards[i]} has no table $table, or the user has no privilege on it"
-    IFS=$'\t' read -r "identity[i]" writable "stride[i]" "engine[i]" next explicit generated "rejects[i]" type column <<<"$row"
+    IFS=$'\t' read -r "identity[i]" "version[i]" writable "stride[i]" "engine[i]" next explicit generated "rejects[i]" type column <<<"$row"
     ((writable)) || fail "${shards[i]} is read-only: list each shard's primary, and no replica"
 
     if [[ $explicit =~ $owner && ${BASH_REMATCH[1]} != "$name" ]]; then
@@ -371,6 +372,23 @@ require_primary() {
         fail "${shards[$1]} is a replica: list its primary instead; if it is the only writer of a pair of primaries, run STOP REPLICA on it until begin has succeeded"
 }
 
+# Prints why a first trigger would make a shard's inserts fail, and the fix, if it would. An insert that omits an
+# ENUM NOT NULL column without a default gets the first value, but MariaDB rejects it once the table has a BEFORE trigger.
+enum_conflict() {
+    local clauses
+    [[ ${version[$1]} == *MariaDB* ]] || return 0
+    clauses=$(sql "$1" "SELECT CONCAT('ALTER ', tick, REPLACE(column_name, tick, REPEAT(tick, 2)), tick,
+        ' SET DEFAULT ', REGEXP_SUBSTR(column_type, '''([^'']|'''')*'''))
+      FROM information_schema.columns, (SELECT '\`' AS tick) AS quoting
+      WHERE table_schema = DATABASE() AND table_name = $table_text
+        AND data_type = 'enum' AND is_nullable = 'NO' AND column_default IS NULL
+        AND NOT EXISTS (SELECT 1 FROM information_schema.triggers WHERE trigger_schema = DATABASE()
+          AND event_object_table = $table_text AND action_timing = 'BEFORE' AND event_manipulation = 'INSERT')
+      ORDER BY ordinal_position //") || exit
+    [[ -z $clauses ]] ||
+        echo "${shards[$1]}: with a trigger, MariaDB rejects inserts that omit an ENUM NOT NULL column without a default; to keep the value that they get without one, run: ALTER TABLE $table_name ${clauses//$'\n'/, }"
+}
+
 # Prints the highest id of the sequence. Ids stay numbers in JSON, unless they are already near the limit for that.
 final_max() {
     if (($1 < JSON_MAX / 2 && column_max > JSON_MAX)); then echo "$JSON_MAX"; else echo "$column_max"; fi
@@ -494,7 +512,7 @@ give_band() {
 }
 
 step_begin() {
-    local i reason fix needy='' count=0
+    local i reason fix conflict conflicts='' needy='' count=0
     if ((bands_last > 0)) && is_finished; then
         for i in "${!shards[@]}"; do
             ! generates_ids "$i" ||
@@ -526,9 +544,12 @@ step_begin() {
             fail "${shards[i]} $reason, and no spare band is left above its ids: $fix; if $name is from a rehearsal, choose another name with --sequence"
         fi
         ! has_band "$i" || echo "${shards[i]} $reason"
+        conflict=$(enum_conflict "$i")
+        conflicts+=${conflict:+$'\n'$conflict}
         needy+=" $i"
         count=$((count + 1))
     done
+    [[ -z $conflicts ]] || fail "the triggers would make inserts fail: run these statements, and then the same command again$conflicts"
 
     echo "highest id: $highest"
     echo "gap: $gap_first to $((bands_first - 1))"
@@ -588,10 +609,13 @@ step_check() {
 }
 
 step_reject() {
-    local i
+    local i conflict
     require_sequence
     for i in "${!shards[@]}"; do
         generates_ids "$i" || continue
+        # A shard without a trigger can repeat ids, which is worse than a failed insert.
+        conflict=$(enum_conflict "$i")
+        [[ -z $conflict ]] || warn "$conflict"
         change "$i" "rejects inserts without an id" "CREATE TRIGGER $(trigger require_id) BEFORE INSERT ON $table_name FOR EACH ROW
           IF COALESCE(NEW.${key[i]}, 0) = 0 THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'lease the id from Highwater'; END IF //"
     done
@@ -729,7 +753,7 @@ prefix=$table
 if (($(printf %s "$table" | wc -c) > 48)); then prefix=highwater_$(printf %s "$table" | cksum | cut -d ' ' -f 1); fi
 prefix_text=$(string "$prefix")
 
-identity=() engine=() stride=() counter=() rejects=()
+identity=() version=() engine=() stride=() counter=() rejects=()
 mark=0 sequence_start=0 sequence_max=0 plan_size=0 plan_last=0 latest_band=0 known_shards=0
 [[ -z $dry_run ]] || echo "dry run: nothing is changed"
 read_state

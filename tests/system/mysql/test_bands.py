@@ -1,6 +1,7 @@
 """Runs the recipe for an AUTO_INCREMENT column in docs/guide/migrate.md, and the mistakes that an operator can make."""
 
 import json
+import re
 import shlex
 import sys
 import threading
@@ -545,6 +546,20 @@ class Recipe(Shards):
         self.assert_generates_nothing(0, OUTSIDE_BAND)
         self.follow(BEGIN)
 
+    def test_abandoned_migration_repeats_no_id_and_can_begin_again(self):
+        self.follow(BEGIN)
+        granted = self.lease()
+        self.shards[1].run(f"INSERT INTO comments (id) VALUES ({granted})")
+
+        self.follow(*examples("Abandon a migration"))
+
+        self.assertEqual([shard.run("SHOW TRIGGERS") for shard in self.shards], [[], []])
+        self.shell("highwater next comments", succeeds=False)
+        self.assertEqual([self.generate(0), self.generate(1)], [BANDS[0][0], BANDS[1][0]])
+        self.assert_fails(BEGIN[0], "retired.*--sequence")
+        self.shell(f"{BEGIN[0]} --sequence comments2")
+        self.assertGreater(int(self.node.cli("next", "comments2")), BANDS[1][0])
+
     def test_rollback_continues_above_all_ids(self):
         self.follow(BEGIN, REJECT, FINISH)
         granted = self.lease()
@@ -613,6 +628,49 @@ class Setups(Shards):
                 self.assert_fails(BEGIN[0], message)
 
                 self.assert_nothing_changed()
+
+    def run_printed_statements(self, output):
+        for number, statement in re.findall(r"shard(\d)/blog: .* run: (.*)", output):
+            self.shell(f"mysql -h shard{number} blog -e {shlex.quote(statement)}")
+
+    def test_begin_keeps_inserts_that_omit_an_enum_working(self):
+        columns = "`a``b` enum('it''s, \\\\ new', 'old') NOT NULL, c enum('', 'x') NOT NULL"
+        self.create_tables(f"CREATE TABLE comments (id int AUTO_INCREMENT PRIMARY KEY, {columns})")
+        self.generate(0)
+
+        if not MYSQL:
+            self.assert_fails(PREVIEW[0], "ENUM NOT NULL")
+            output = self.shell(BEGIN[0], succeeds=False)
+            self.assert_nothing_changed()
+            self.run_printed_statements(output)
+        self.follow(BEGIN)
+
+        for number, shard in enumerate(self.shards):
+            self.assertIn(self.generate(number), BANDS[number])
+            self.assertEqual(shard.run("SELECT DISTINCT CONCAT(`a``b`, c) FROM comments"), ["it's, \\ new"])
+
+    def test_begin_accepts_columns_for_which_its_triggers_change_nothing(self):
+        columns = "a enum('x'), b enum('x') NOT NULL DEFAULT 'x', c set('x') NOT NULL, d int NOT NULL"
+        self.create_tables(f"CREATE TABLE comments (id int AUTO_INCREMENT PRIMARY KEY, {columns})")
+        # This shard's writers already have to name the column.
+        self.shards[1].run(
+            "ALTER TABLE comments ADD e enum('x') NOT NULL",
+            "CREATE TRIGGER own BEFORE INSERT ON comments FOR EACH ROW DO 0",
+        )
+
+        self.follow(BEGIN)
+
+        self.assertEqual(self.shards[0].run("SET sql_mode = ''", *GENERATE), [BANDS[0][0]])
+
+    def test_reject_stops_a_restored_shard_and_prints_the_default_that_its_enum_needs(self):
+        self.follow(BEGIN, REJECT, FINISH)
+        self.create_database(self.shards[1], "blog")
+        self.shards[1].run("ALTER TABLE comments ADD state enum('new') NOT NULL")
+
+        self.run_printed_statements(self.shell(REJECT[0]))
+
+        self.assert_generates_nothing(1, "lease the id from Highwater")
+        self.shards[1].run(f"INSERT INTO comments (id) VALUES ({self.lease()})")
 
     def test_check_warns_if_it_cannot_tell_which_column_was_retired(self):
         self.node.cli("sequence", "create", "comments")

@@ -126,6 +126,17 @@ class Migrations(Shards):
 
         self.for_each(RELEASED, check)
 
+    def test_current_script_gives_a_spare_band_to_a_table_with_an_enum(self):
+        def check(released):
+            self.shards[0].run("ALTER TABLE comments ADD state enum('new') NOT NULL")
+            self.migrate(released, "begin --shards 2")
+            self.set_counter(0, BANDS_FIRST + BAND_SIZE - 10)
+
+            for step in ("begin", "reject", "finish", "retire"):
+                self.assertNotIn("ENUM", self.migrate(CURRENT, step))
+
+        self.for_each(RELEASED, check)
+
     def test_current_script_undoes_a_rejection(self):
         def check(released):
             self.migrate(released, "begin --shards 2")
