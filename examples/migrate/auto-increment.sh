@@ -47,6 +47,8 @@ readonly NUMBER_MAX=9223372036854775807
 readonly JSON_MAX=9007199254740991
 # Other queries on the table queue behind a statement that waits for its lock. Seconds.
 readonly LOCK_TIMEOUT=5
+# A copy has the triggers of its original, so only the operator can tell them apart.
+readonly REHEARSAL="a copy of the shards needs a separate cluster, or it would finish the real migration: see \"Rehearse with copies\" in docs/guide/migrate.md"
 readonly PAUSE='use the recipe "AUTO_INCREMENT with a pause" in docs/reference/import.md'
 
 # fail MESSAGE [CODE]
@@ -169,7 +171,7 @@ read_shard() {
     ((writable)) || fail "${shards[i]} is read-only: list each shard's primary, and no replica"
 
     if [[ $explicit =~ $owner && ${BASH_REMATCH[1]} != "$name" ]]; then
-        fail "${shards[i]} has a band of the sequence ${BASH_REMATCH[1]}, and not of $name: pass --sequence ${BASH_REMATCH[1]}"
+        fail "${shards[i]} has a band of the sequence ${BASH_REMATCH[1]}, and not of $name: $REHEARSAL; only if this is the real shard, pass --sequence ${BASH_REMATCH[1]}"
     fi
 
     extent_first[i]=0 extent_last[i]=0 band_first[i]=0 band_last[i]=0
@@ -237,6 +239,19 @@ find_intruders() {
     done
 }
 
+# Fails if the plan is that of other shards. One shard with a band vouches for the list, because a new or rewound
+# shard looks like any other database. No shard needs a band before begin has created the sequence, or after finish.
+require_own_plan() {
+    local i
+    [[ -n $plan && -n $sequence ]] || return 0
+    ! is_finished || return 0
+    ((removed < known_shards)) || return 0
+    for i in "${!shards[@]}"; do
+        ((extent_first[i] != bands_first || extent_last[i] != plan_last)) || return 0
+    done
+    fail "the migration of $name has begun, but no listed shard has one of its bands: check HIGHWATER_URL, and list every shard; for another application's table, choose another name with --sequence; for a rehearsal, use a separate cluster; only if every shard of that migration was rewound or replaced, pass --removed $known_shards"
+}
+
 # Reads the shards, and then the cluster, so that the sequence's mark covers every id that was read.
 read_state() {
     local i j
@@ -274,6 +289,7 @@ read_state() {
     done
 
     read_field known_shards "$plan" max_lease
+    require_own_plan
     ((${#shards[@]} + removed >= known_shards)) ||
         fail "$table has $known_shards shards, but the command lists ${#shards[@]}: list every shard, or pass --removed N if N of them no longer exist"
 }
@@ -347,7 +363,7 @@ warn_of_repeats() {
 require_sequence() {
     [[ -n $sequence ]] && return
     [[ -n $plan ]] || ((bands_last == 0)) ||
-        fail "the shards have bands, but the cluster has no sequence $name: check HIGHWATER_URL and --sequence; if the bands are from band.sql, pass the output of every shard to \`highwater sequence import\`"
+        fail "the shards have bands, but the cluster has no sequence $name: $REHEARSAL; for the real shards, check HIGHWATER_URL and --sequence; if the bands are from band.sql, pass the output of every shard to \`highwater sequence import\`"
     fail "the sequence $name does not exist: check HIGHWATER_URL and --sequence, or run begin"
 }
 
@@ -516,7 +532,7 @@ step_begin() {
     if ((bands_last > 0)) && is_finished; then
         for i in "${!shards[@]}"; do
             ! generates_ids "$i" ||
-                fail "$name is already above its bands, but ${shards[i]} generates ids: if the sequence is from a rehearsal, choose another name with --sequence; otherwise run reject"
+                fail "$name is already above its bands, but ${shards[i]} generates ids: if the sequence is from a rehearsal or another application, choose another name with --sequence; otherwise run reject"
         done
         step_check
         return

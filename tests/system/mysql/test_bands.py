@@ -150,6 +150,12 @@ class UnderLoad(Shards):
 class Recipe(Shards):
     """Covers the steps, and the events that can happen between them."""
 
+    def copy_database(self, number, name):
+        server = self.shards[number - 1]
+        self.create_database(server, name, schema=[])
+        dump = '"${CLIENT}dump"' if MYSQL else "mariadb-dump"
+        self.shell(f"{dump} --no-defaults -uroot -S {server.socket} blog > dump && mysql -h shard{number} {name} < dump")
+
     def test_each_step_can_run_twice_and_the_last_leaves_no_trigger(self):
         self.follow(PREVIEW)
         self.assert_nothing_changed()
@@ -394,27 +400,58 @@ class Recipe(Shards):
     def test_clone_gets_its_own_band(self):
         self.follow(BEGIN)
         self.generate(0)
-        self.create_database(self.shards[0], "clone", schema=[])
-        server = self.shards[0]
-        dump = '"${CLIENT}dump"' if MYSQL else "mariadb-dump"
-        self.shell(f"{dump} --no-defaults -uroot -S {server.socket} blog > dump.sql && mysql -h shard1 clone < dump.sql")
+        self.copy_database(1, "clone")
 
         self.assert_fails(f"{CHECK[0]} shard1/clone", "shard1/clone has a band that overlaps.*run begin")
         self.shell(f"{edit(BEGIN, '--shards 2', '--shards 3')} shard1/clone")
 
         self.assertIn(self.generate(0), BANDS[0])
-        self.assertEqual(server.run(*GENERATE, database="clone"), [BANDS[2][0]])
+        self.assertEqual(self.shards[0].run(*GENERATE, database="clone"), [BANDS[2][0]])
 
-    def test_rehearsal_on_copies_against_the_same_cluster_repeats_no_id(self):
-        for shard in self.shards:
-            self.create_database(shard, "copy")
-        self.shell(edit(BEGIN, "/blog", "/copy"))
-        later = self.generate(0)
-
+    def test_table_of_another_application_needs_its_own_sequence(self):
         self.follow(BEGIN)
+        for shard in self.shards:
+            self.create_database(shard, "shop")
+        steps = [edit(step, "/blog", "/shop") for step in (BEGIN, CHECK, REJECT, FINISH, RETIRE)]
 
-        self.assertGreater(self.lease(), later)
+        for step in (*steps, f"{steps[3]} --accept-repeats", f"{steps[0]} --removed 1"):
+            self.assert_fails(step, "no listed shard has one of its bands.*another name with --sequence")
+        self.assertEqual(self.shards[0].run("SHOW TRIGGERS", database="shop"), [])
+        for step in steps:
+            self.shell(f"{step} --sequence shop.comments")
+
+        self.assertIn(self.lease(), GAP)
+        self.follow(CHECK)
+
+    def test_shards_that_were_all_rewound_get_new_bands_once_they_count_as_removed(self):
+        self.follow(BEGIN)
+        for shard in self.shards:
+            self.create_database(shard, "blog")
+
+        (option,) = re.findall(r"--removed \d+", self.shell(BEGIN[0], succeeds=False))
+        self.shell(f"{BEGIN[0]} {option}")
+
+        self.follow(CHECK)
         self.assertEqual([self.generate(0), self.generate(1)], [BANDS[2][0], BANDS[3][0]])
+
+    def test_rehearsal_on_later_copies_is_sent_to_a_separate_cluster(self):
+        self.follow(BEGIN)
+        for number in (1, 2):
+            self.copy_database(number, "copy")
+        steps = [f"{edit(step, '/blog', '/copy')} --sequence rehearsal" for step in (BEGIN, REJECT, FINISH)]
+        advice = 'a copy of the shards needs a separate cluster.*"Rehearse with copies"'
+
+        self.assert_fails(steps[1], advice)
+        real, self.node = self.node, Node(self)
+        self.assert_fails(edit(REJECT, "/blog", "/copy"), advice)
+        self.shell(edit(examples("Abandon a migration")[-1], " blog ", " copy "))
+        for step in steps:
+            self.shell(step)
+
+        self.node = real
+        self.assert_fails(steps[2], "rehearsal does not exist|has no sequence rehearsal")
+        self.assertIn(self.lease(), GAP)
+        self.follow(CHECK)
 
     def test_finished_rehearsal_needs_another_sequence(self):
         for shard in self.shards:
