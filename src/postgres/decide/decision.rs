@@ -13,7 +13,7 @@ use crate::import::existing::value;
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::group::{Group, Part, Scope};
 use crate::postgres::decide::margin::{Conflict, Limits, Series, Usage};
-use crate::postgres::decide::range_size::BUDGET_DIVISOR;
+use crate::postgres::decide::max_lease;
 use crate::postgres::decide::ranges::Ranges;
 use crate::postgres::decide::reading::Reading;
 use crate::postgres::decide::rules;
@@ -21,13 +21,6 @@ use crate::postgres::decide::unused::Holder;
 use crate::postgres::error::Finding;
 use crate::postgres::state::buffer::Mode;
 use crate::postgres::state::record::SharedSettings;
-
-/// The `max_lease` of a wide key. One lease fills a reserve, so this covers 15 minutes of 80,000 inserts
-/// per second.
-const LARGEST_RESERVE: u64 = 100_000_000;
-/// A narrow key's `max_lease` is this fraction of its ids. `restore` would otherwise warn that its
-/// advance of 10% may not cover 2 leases.
-const NARROW_LEASE_DIVISOR: u64 = 200;
 
 const WIDEN_HINT: &str = "widen its keys and sequences, or add --skip for its tables; see \
     docs/operate/shards.md#widen-a-key";
@@ -61,15 +54,6 @@ pub(crate) struct Decision {
     pub(crate) has_repeating_buffer: bool,
     pub(crate) supply: Supply,
     pub(crate) warnings: Vec<Finding>,
-}
-
-/// The effect of new keys on the mark of a sequence that exists.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Effect {
-    None,
-    /// The mark already covers their ids, as it does after an import, so it rises only by the margin.
-    Margin,
-    Advance,
 }
 
 /// The way in which the keys get their ids.
@@ -217,14 +201,11 @@ impl Group<'_> {
             Some(mode) => Supply::Buffered(mode),
         };
         let takes_ranges = matches!(&supply, Supply::Native(ranges) if ranges.count > 0);
+        // A range advances the sequence too.
         let effect = if takes_ranges {
-            Effect::Advance
-        } else if change != Change::Advance {
-            Effect::None
-        } else if old_high >= Some(usage.highest_id()) {
-            Effect::Margin
+            Change::Advance
         } else {
-            Effect::Advance
+            change
         };
         warnings.extend(self.test_ownership(&usage, found, effect, wanted)?);
         warnings.extend(self.unmet_margin(&limits, wanted.margin));
@@ -251,12 +232,12 @@ impl Group<'_> {
     }
 
     /// Fails if these keys would harm the other users of a sequence, who may be another application.
-    /// Returns a warning if they join it without harm.
+    /// Returns a warning if they join it without harm, or if it may have been prepared for them.
     fn test_ownership(
         &self,
         usage: &Usage,
         found: Option<&SequenceStatusBody>,
-        effect: Effect,
+        effect: Change,
         wanted: &Wanted,
     ) -> Result<Option<Finding>, Finding> {
         let name = &self.name;
@@ -266,39 +247,41 @@ impl Group<'_> {
         if self.parts.iter().any(Part::knows_sequence) {
             return Ok(None);
         }
-        if !may_be_in_use(found, usage) {
-            return Ok(None);
-        }
+        let has_other_shards = max_lease::is_from_convert(&settings_of(found));
         // Those shards can neither record the listed ones, nor give up the ids that these have stored.
-        let unlisted = Finding::new(
-            "the keys join sequences that databases outside this list may use",
-            "if those are shards of the same tables, run `convert` on all shards together next",
-        );
+        let unlisted = has_other_shards.then(|| {
+            Finding::new(
+                "the keys join sequences that databases outside this list may use",
+                "if those are shards of the same tables, run `convert` on all shards together next",
+            )
+        });
         if wanted.joins {
-            return Ok(Some(unlisted));
+            return Ok(unlisted);
         }
         let max_value = value(found.max_value);
-        let harm = if effect == Effect::Advance {
+        let harm = if effect == Change::Advance {
             "advance it permanently".to_owned()
         } else if max_value < usage.max_value() {
             format!("inherit its lower maximum of {max_value}")
-        } else if effect == Effect::Margin {
-            return Ok(Some(Finding::new(
-                format!(
-                    "the sequence {name} has already granted ids, and these keys will advance it permanently"
-                ),
-                "if it belongs to another application, add --prefix, such as --prefix billing.",
-            )));
         } else {
-            return Ok(Some(unlisted));
+            return Ok(unlisted);
         };
-        Err(Finding::new(
-            format!(
-                "the sequence {name} is in use, but not by a listed shard, and these keys would {harm}"
-            ),
-            "if it is meant for the same table, list its shards or add --join; for another application, \
-             add --prefix, such as --prefix billing.",
-        ))
+        if has_other_shards {
+            return Err(Finding::new(
+                format!(
+                    "the sequence {name} is in use, but not by a listed shard, and these keys would {harm}"
+                ),
+                "if it is meant for the same table, list its shards or add --join; for another application, \
+                 add --prefix, such as --prefix billing.",
+            ));
+        }
+        let has_leases = found.index.is_some();
+        Ok(has_leases.then(|| {
+            Finding::new(
+                format!("the sequence {name} has already granted ids, and these keys will {harm}"),
+                "if it belongs to another application, add --prefix, such as --prefix billing.",
+            )
+        }))
     }
 
     /// Returns a warning if the sequence's grants leave the local sequences less than `--margin`.
@@ -356,28 +339,6 @@ impl Group<'_> {
     }
 }
 
-/// Returns whether a sequence may have granted ids. A native range is no lease and shows only in the
-/// mark, so a mark counts unless an import from these keys explains it.
-fn may_be_in_use(found: &SequenceStatusBody, usage: &Usage) -> bool {
-    if found.index.is_some() {
-        return true;
-    }
-    let Some(mark) = granted_id(found) else {
-        return false;
-    };
-    // An import does not raise the mark above the ids of its keys.
-    let Some(growth) = usage.highest_id().checked_sub(mark) else {
-        return true;
-    };
-    // An import takes the maximum of its keys.
-    let max_value = value(found.max_value);
-    if max_value < usage.max_value() {
-        return true;
-    }
-    // The keys may have grown since an import, but a wrong guess must not use up another key.
-    growth > (max_value - mark) / BUDGET_DIVISOR
-}
-
 /// Returns the mark of a sequence if that has reached its start. A restore can raise it above the maximum.
 pub(crate) fn granted_id(found: &SequenceStatusBody) -> Option<u64> {
     let high = value(found.high?).min(value(found.max_value));
@@ -395,17 +356,12 @@ fn settings_of(found: &SequenceStatusBody) -> SharedSettings {
     }
 }
 
-/// Returns the `max_lease` of a new sequence with this number of ids.
-pub(crate) fn max_lease_for(ids: u64) -> u64 {
-    (ids / NARROW_LEASE_DIVISOR).clamp(Settings::MAX_LEASE_DEFAULT.get().into(), LARGEST_RESERVE)
-}
-
 fn new_settings(settings: &Settings) -> SharedSettings {
     SharedSettings {
         start: settings.start(),
         increment: settings.increment().get(),
         max_value: settings.max_value(),
-        max_lease: max_lease_for(settings.max_value() / settings.increment().get()),
+        max_lease: max_lease::for_ids(settings.max_value() / settings.increment().get()),
         cache: 0,
         time: None,
     }

@@ -7,6 +7,7 @@
 pub(crate) mod decision;
 pub(crate) mod group;
 pub(crate) mod margin;
+mod max_lease;
 pub(crate) mod naming;
 pub(crate) mod peers;
 pub(crate) mod range_size;

@@ -9,9 +9,10 @@ use highwater_common::sequence::NUMBER_SAFE_MAX;
 use highwater_common::wire::SequenceStatusBody;
 
 use crate::import::existing::value;
-use crate::postgres::decide::decision::{PlannedSequence, max_lease_for};
+use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::decide::group::{Group, INTEGER_MAX, Part};
 use crate::postgres::decide::margin::Usage;
+use crate::postgres::decide::max_lease;
 use crate::postgres::decide::reading::{Leased, Reading};
 use crate::postgres::error::Finding;
 use crate::postgres::state::record::SharedSettings;
@@ -209,7 +210,7 @@ impl Group<'_> {
             start: (leased_id? - 1) % increment + 1,
             increment,
             max_value: self.usual_max(leased_id),
-            max_lease: max_lease_for(self.usual_max(leased_id) / increment),
+            max_lease: max_lease::for_ids(self.usual_max(leased_id) / increment),
             cache: 0,
             time: None,
         })

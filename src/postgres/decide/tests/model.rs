@@ -21,6 +21,7 @@ use crate::postgres::state::keys::{Key, LocalSequence, Reference, Source};
 use crate::postgres::state::record::{LocalRecord, NativeRange, SequenceRecord, SharedSettings};
 use crate::postgres::state::survey::Survey;
 
+pub(super) const SMALLINT: u64 = (1 << 15) - 1;
 pub(super) const INTEGER: u64 = (1 << 31) - 1;
 pub(super) const BIGINT: u64 = (1 << 63) - 1;
 const NAME: &str = "orders_id_seq";
@@ -50,6 +51,8 @@ pub(super) struct Model {
     pub(super) reference_max: Option<u64>,
     /// `None` if the cluster lacks the sequence.
     pub(super) shared: Option<(SharedSettings, u64)>,
+    /// Whether a worker has leased from the sequence.
+    pub(super) has_leases: bool,
 }
 
 pub(super) fn native() -> Wanted {
@@ -79,6 +82,7 @@ impl Model {
             column_max,
             reference_max: None,
             shared: None,
+            has_leases: false,
         };
         for &count in schemas {
             model.add_shard(count);
@@ -140,16 +144,21 @@ impl Model {
             .collect()
     }
 
-    /// Runs `convert` on the listed shards.
-    pub(super) fn run(&mut self, wanted: &Wanted) -> Result<Decision, Finding> {
+    /// Returns the surveys of the listed shards.
+    pub(super) fn surveys(&self) -> Vec<Survey> {
         let listed = self
             .shards
             .iter()
             .enumerate()
             .filter(|(_, shard)| shard.is_listed);
-        let surveys: Vec<_> = listed
+        listed
             .map(|(number, shard)| self.survey(number, shard))
-            .collect();
+            .collect()
+    }
+
+    /// Decides as `convert --dry-run` does.
+    pub(super) fn preview(&self, wanted: &Wanted) -> Result<Decision, Finding> {
+        let surveys = self.surveys();
         let group = group_keys(&surveys, &Existing::new(), wanted, &mut Vec::new()).remove(0);
         let positions = group.parts.iter().map(|part| {
             let counters = part.locals.iter().map(|local| {
@@ -166,7 +175,14 @@ impl Model {
             }
         });
         let reading = Reading::new(&group, &Vec::from_iter(positions), BTreeSet::new());
-        let decision = group.decide(&reading, self.status().as_ref(), wanted)?;
+        group.decide(&reading, self.status().as_ref(), wanted)
+    }
+
+    /// Runs `convert` on the listed shards.
+    pub(super) fn run(&mut self, wanted: &Wanted) -> Result<Decision, Finding> {
+        let decision = self.preview(wanted)?;
+        let surveys = self.surveys();
+        let group = group_keys(&surveys, &Existing::new(), wanted, &mut Vec::new()).remove(0);
 
         let ranges = decision.ranges().unwrap();
         let mut mark = self.mark().max(decision.limits.first_id - 1);
@@ -280,7 +296,7 @@ impl Model {
         let (settings, mark) = self.shared?;
         let status = json!({"sequence": NAME, "start": settings.start, "increment": 1, "max_value": settings.max_value,
             "max_lease": settings.max_lease, "cache": 0, "high": mark, "next": mark + 1,
-            "remaining": settings.max_value - mark, "used_ratio": 0.0, "retired": false});
+            "remaining": settings.max_value - mark, "used_ratio": 0.0, "retired": false, "index": self.has_leases.then_some(1)});
         Some(serde_json::from_value(status).unwrap())
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of the rule that a range has one owner, at a known address.
 
-use super::model::{BIGINT, INTEGER, Model, Shard, native, warnings};
+use super::model::{BIGINT, Model, Shard, native, warnings};
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::ranges::Defect;
 
@@ -104,33 +104,4 @@ fn recovery_covers_the_range_of_a_shard_that_is_gone() {
     model.run(&native()).unwrap();
 
     assert_eq!(model.mark(), mark);
-}
-
-/// Returns an unconverted shard, and the sequence of an `integer` key whose mark no lease explains.
-fn newcomer(column_max: u64, ids_above_mark: u64) -> Model {
-    let mut model = Model::new(column_max, &[1]);
-    model.shared = Model::converted(INTEGER, &[1, 1]).shared;
-    model.shards[0].tables[0].value = model.mark() + ids_above_mark;
-    model
-}
-
-#[test]
-fn wider_or_much_higher_key_needs_join_for_a_sequence_without_leases() {
-    for mut model in [newcomer(BIGINT, 1), newcomer(INTEGER, INTEGER / 2)] {
-        let refusal = model.run(&native()).unwrap_err();
-
-        assert!(refusal.hint.contains("--join"), "{refusal:?}");
-        let join = Wanted {
-            joins: true,
-            ..native()
-        };
-        model.run(&join).unwrap();
-    }
-}
-
-#[test]
-fn key_that_has_grown_since_its_import_needs_no_join() {
-    let decision = newcomer(INTEGER, 100_000_000).run(&native()).unwrap();
-
-    assert_eq!(warnings(&decision), "[]");
 }

@@ -1,0 +1,38 @@
+//! Chooses the `max_lease` of a shared sequence, by which `convert` also recognizes its own sequences.
+//!
+//! No stored format has room for a better record of a sequence's origin. Every value that a release has
+//! given must therefore stay recognizable.
+
+use highwater_common::sequence::Settings;
+
+use crate::postgres::decide::group::INTEGER_MAX;
+use crate::postgres::state::record::SharedSettings;
+
+/// The value for a wide key, and for every key before release 0.9.0. One lease fills a reserve, so this
+/// covers 15 minutes of 80,000 inserts per second.
+const LARGEST: u64 = 100_000_000;
+/// A narrow key gets this fraction of its ids. `restore` would otherwise warn that its advance of 10% may
+/// not cover 2 leases.
+const NARROW_DIVISOR: u64 = 200;
+/// The value that the upgrade to release 0.9.0 suggests for an `integer` key.
+const UPGRADED_INTEGER: u64 = 10_000_000;
+
+/// Returns the `max_lease` of a new sequence with this number of ids. It is never the default.
+pub(super) fn for_ids(ids: u64) -> u64 {
+    let default = u64::from(Settings::MAX_LEASE_DEFAULT.get());
+    (ids / NARROW_DIVISOR).clamp(default + 1, LARGEST)
+}
+
+/// Returns whether `convert` has created the sequence.
+pub(super) fn is_from_convert(settings: &SharedSettings) -> bool {
+    let for_maximum = |max_value: u64| for_ids(max_value / settings.increment);
+    // A key keeps its value when it is widened.
+    let given = [
+        LARGEST,
+        for_ids(0),
+        for_maximum(INTEGER_MAX),
+        for_maximum(settings.max_value),
+    ];
+    given.contains(&settings.max_lease)
+        || (settings.max_value, settings.max_lease) == (INTEGER_MAX, UPGRADED_INTEGER)
+}
