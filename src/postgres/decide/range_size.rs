@@ -22,7 +22,7 @@ pub(crate) const WIDE_RANGE_IDS: u64 = 1_000_000_000_000;
 const NARROW_RANGE_DIVISOR: u64 = 128;
 /// One run takes at most this fraction of the remaining ids. The usual ranges of all sequences fit into
 /// it, so that one run can renew them all.
-pub(crate) const BUDGET_DIVISOR: u64 = 4;
+const BUDGET_DIVISOR: u64 = 4;
 /// A smaller range may run out between two checks, so it gets a warning.
 const SMALL_RANGE_IDS: u64 = 10_000;
 /// The smallest range, in steps of its sequence. Half of it is left after its two free ends.
@@ -78,7 +78,7 @@ impl Sizes {
             let id = part.id_of(local);
             let chosen = part.chosen_size(local);
             if let Some(range) = local.range.filter(|_| !defects.contains_key(&id)) {
-                // A pipeline that repeats a reduced --range must not spend the budget in each run.
+                // A pipeline that repeats a reduced --range must not take a range in each run.
                 let was_asked = requested <= chosen && !group.is_only_table;
                 if requested <= Some(range.size) || was_asked {
                     continue;
@@ -96,7 +96,9 @@ impl Sizes {
 
         let is_exempt = group.is_only_table && requested.is_some();
         if !is_exempt && sizes.total(group) > room.budget() {
-            let largest = room.budget() / (sizes.all(group).count() as u64).max(1);
+            // A size that does not fit was meant for a wider key, so it is no reason to spend the budget.
+            let share = room.budget() / (sizes.all(group).count() as u64).max(1);
+            let largest = room.usual_size().min(share);
             warnings.extend(room.reduction_warning(&sizes, largest));
             sizes.change(|size| size.min(largest));
         }
@@ -237,7 +239,8 @@ impl<'a> Room<'a> {
             );
         }
         if size < SMALL_RANGE_IDS && warnings.is_empty() {
-            let hint = "if a shard may use more before the next `convert`, choose a larger --range";
+            let hint = "if a shard may use more before the next `convert`, select only this key with --table, and pass \
+                a larger --range";
             warnings.push(Finding::new(what, hint));
         }
         warnings

@@ -310,8 +310,8 @@ class Claims(Native):
         result = self.convert_natively(self.shard(key="serial"), self.shard(key="serial"), "--range", 10**12)
 
         self.assertIn("is reduced", result["warnings"][0]["what"])
-        self.assertAlmostEqual(result["sequences"][0]["used_ratio"], 0.25, delta=0.001)
-        self.assertAlmostEqual(self.cluster.mark(self.sequence) / 2**31, 0.25, delta=0.001)
+        self.assertAlmostEqual(result["sequences"][0]["used_ratio"], 2 / 128, delta=0.001)
+        self.assertAlmostEqual(self.cluster.mark(self.sequence) / 2**31, 2 / 128, delta=0.001)
 
     def test_uninstall_warns_only_about_a_narrow_range(self):
         for key, warns in (("bigserial", False), ("serial", True)):

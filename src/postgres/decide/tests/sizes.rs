@@ -1,10 +1,8 @@
 //! Tests of the sizes of ranges, in the order of the manual.
 
-use super::model::{BIGINT, INTEGER, Model, native, range_of, warnings};
+use super::model::{BIGINT, INTEGER, Model, SMALLINT, native, range_of, warnings};
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::range_size::WIDE_RANGE_IDS;
-
-const SMALLINT: u64 = (1 << 15) - 1;
 
 #[test]
 fn usual_size_follows_the_key_and_needs_no_warning() {
@@ -65,7 +63,7 @@ fn large_request_is_reduced_once_unless_its_key_is_the_only_table() {
     let text = warnings(&model.run(&range_of(600_000_000, &[])).unwrap());
     assert!(text.contains("--range 600000000 is reduced"), "{text}");
     let mark = model.mark();
-    assert!(mark <= INTEGER / 4 + 1);
+    assert_eq!(model.sizes(), Model::converted(INTEGER, &[1, 1]).sizes());
 
     model.run(&range_of(600_000_000, &[])).unwrap();
     assert_eq!(model.mark(), mark);
@@ -150,4 +148,40 @@ fn smallest_ranges_exceed_the_budget_only_for_the_only_table() {
     );
     model.run(&range_of(0, &["orders"])).unwrap();
     assert_eq!(model.sizes(), [16; 400]);
+}
+
+#[test]
+fn pipeline_that_repeats_a_range_gets_it_if_it_fits_and_otherwise_the_usual_size() {
+    for column_max in [BIGINT, INTEGER, SMALLINT] {
+        let mut model = Model::new(column_max, &[1]);
+        let mut usual = model.clone();
+
+        for _ in 0..3 {
+            model.add_shard(1);
+            model.run(&range_of(10_000_000, &[])).unwrap();
+            usual.add_shard(1);
+            usual.run(&native()).unwrap();
+        }
+
+        let expected = if column_max == SMALLINT {
+            usual.sizes()
+        } else {
+            vec![10_000_000; 4]
+        };
+        assert_eq!(model.sizes(), expected);
+    }
+}
+
+#[test]
+fn hint_for_a_small_range_gives_a_larger_one() {
+    let mut model = Model::new(SMALLINT, &[1, 1]);
+    let text = warnings(&model.run(&range_of(10_000_000, &[])).unwrap());
+    assert!(
+        text.contains("select only this key with --table, and pass a larger --range"),
+        "{text}"
+    );
+
+    model.run(&range_of(5_000, &["orders"])).unwrap();
+
+    assert_eq!(model.sizes(), [5_000; 2]);
 }
