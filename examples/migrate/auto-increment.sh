@@ -47,6 +47,8 @@ readonly NUMBER_MAX=9223372036854775807
 readonly JSON_MAX=9007199254740991
 # Other queries on the table queue behind a statement that waits for its lock. Seconds.
 readonly LOCK_TIMEOUT=5
+# The server's error code ER_TRG_DOES_NOT_EXIST.
+readonly NO_SUCH_TRIGGER=1360
 # A copy has the triggers of its original, so only the operator can tell them apart.
 readonly REHEARSAL="a copy of the shards needs a separate cluster, or it would finish the real migration: see \"Rehearse with copies\" in docs/guide/migrate.md"
 readonly PAUSE='use the recipe "AUTO_INCREMENT with a pause" in docs/reference/import.md'
@@ -97,6 +99,7 @@ query() {
     fi
     # The flags override an option file. MySQL 8 would report a cached counter, and the SQL mode affects quoting.
     "${MYSQL:-mysql}" "${address[@]}" "--database=$database" --batch --raw --skip-column-names --skip-table \
+        --skip-vertical --skip-html --skip-xml --skip-show-warnings \
         --skip-force --skip-reconnect --default-character-set=utf8mb4 <<END
 DELIMITER //
 SET SESSION sql_mode = 'NO_ENGINE_SUBSTITUTION', sql_quote_show_create = 1, lock_wait_timeout = $LOCK_TIMEOUT
@@ -143,6 +146,16 @@ read_field() {
 # Prints the quoted name of the trigger with this suffix.
 trigger() { identifier "${prefix}_$1"; }
 
+# Fails if a shard has one of the triggers, but hides it. information_schema omits the triggers of a table on which
+# the user lacks the TRIGGER privilege, whereas SHOW CREATE TRIGGER has different errors for hidden and missing ones.
+require_visible_triggers() {
+    local suffix output
+    for suffix in explicit_id require_id; do
+        output=$(query "$1" "SHOW CREATE TRIGGER $(trigger "$suffix") //" 2>&1) || [[ $output == *"ERROR $NO_SUCH_TRIGGER "* ]] ||
+            fail "${shards[$1]}: cannot read the triggers: grant the user the TRIGGER privilege on $table"$'\n'"${output##*$'\n'}"
+    done
+}
+
 # Reads a shard into these arrays. A number is 0 if the shard lacks its source.
 #   key                           The quoted AUTO_INCREMENT column, which is empty once it is retired
 #   id_column, type_max           That column, or else the only integer column that is primary or unique, and its limit
@@ -167,8 +180,11 @@ read_shard() {
           WHERE $this_table AND extra LIKE '%auto_increment%')
       FROM information_schema.tables WHERE $this_table //")
     [[ -n $row ]] || fail "${shards[i]} has no table $table, or the user has no privilege on it"
+    # No flag overrides verbose.
+    [[ $row =~ ^[0-9A-F]+$'\t' ]] || fail "${shards[i]}: cannot parse the client's output: remove verbose and other output options from its option file"
     IFS=$'\t' read -r "identity[i]" "version[i]" writable "stride[i]" "engine[i]" next explicit generated "rejects[i]" type column <<<"$row"
     ((writable)) || fail "${shards[i]} is read-only: list each shard's primary, and no replica"
+    [[ $explicit != NULL ]] || ((rejects[i])) || require_visible_triggers "$i"
 
     if [[ $explicit =~ $owner && ${BASH_REMATCH[1]} != "$name" ]]; then
         fail "${shards[i]} has a band of the sequence ${BASH_REMATCH[1]}, and not of $name: $REHEARSAL; only if this is the real shard, pass --sequence ${BASH_REMATCH[1]}"
@@ -377,6 +393,24 @@ require_mark() {
     for i in "${!ids[@]}"; do ((ids[i] <= ids[top])) || top=$i; done
     ((ids[top] <= mark)) ||
         fail "${shards[top]} stores the id ${ids[top]}, which $name has not granted, so ids may repeat: run \`highwater sequence advance $name ${ids[top]}\`, restart the writers that have moved, and search for duplicates"
+}
+
+# A trigger runs as the account that created it, and fails every insert if that account no longer exists.
+require_definers() {
+    local foreign definers definer account
+    foreign="SELECT DISTINCT definer FROM information_schema.triggers
+      WHERE trigger_schema = DATABASE() AND event_object_table = $table_text
+        AND trigger_name IN ($prefix_text '_explicit_id', $prefix_text '_generated_id', $prefix_text '_require_id')
+        AND HEX(definer) <> HEX(CURRENT_USER())"
+    definers=$(sql "$1" "$foreign //")
+    [[ -n $definers ]] || return 0
+    if ! definer=$(query "$1" "$foreign AND HEX(definer) NOT IN (SELECT HEX(CONCAT(user, '@', host)) FROM mysql.user) LIMIT 1 //" 2>/dev/null); then
+        warn "${shards[$1]}: cannot tell whether the triggers' account ${definers//$'\n'/, } still exists: grant the user SELECT (user, host) ON mysql.user"
+        return
+    fi
+    [[ -n $definer ]] || return 0
+    account=$(string "${definer%@*}")@$(string "${definer##*@}")
+    fail "${shards[$1]}: every insert fails, because the triggers' account no longer exists; to recreate it without a login, run: CREATE USER $account ACCOUNT LOCK; GRANT SELECT, TRIGGER ON $(identifier "${shards[$1]##*/}").$table_name TO $account"
 }
 
 # A band on a replica would leave its primary without one.
@@ -593,6 +627,7 @@ step_begin() {
 step_check() {
     local i reason fix='run begin' failed=''
     require_sequence
+    for i in "${!shards[@]}"; do require_definers "$i"; done
     if is_finished; then
         for i in "${!shards[@]}"; do require_rejection "$i"; done
         require_mark "${stored[@]}"

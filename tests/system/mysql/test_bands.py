@@ -790,9 +790,12 @@ class Setups(Shards):
         server.run("CREATE USER owner@localhost IDENTIFIED BY 'secret'", "GRANT ALL ON blog.* TO owner@localhost")
         self.addCleanup(server.run, "DROP USER owner@localhost")
         options = f"[mysql]\nuser=owner\npassword=secret\nsocket={server.socket}\nforce\ntable\n"
-        (self.home / "one.cnf").write_text(options)
+        options += "vertical\nhtml\nxml\nshow-warnings\n"
         begin = f'MYSQL="$CLIENT" {edit(BEGIN, f"2 comments {BOTH}", "1 comments ./one.cnf/blog")}'
 
+        (self.home / "one.cnf").write_text(f"{options}verbose\n")
+        self.assert_fails(begin, "remove verbose")
+        (self.home / "one.cnf").write_text(options)
         self.assert_fails(begin, "REPLICATION CLIENT")
         server.run(f"GRANT {'REPLICATION CLIENT' if MYSQL else 'SLAVE MONITOR'} ON *.* TO owner@localhost")
         self.assert_fails(begin, "SUPER")
@@ -800,6 +803,64 @@ class Setups(Shards):
         self.shell(begin)
 
         self.assertEqual(self.generate(0), 40_000_000)
+
+    def create_account(self, user, *grants):
+        """Creates an account on each shard, and returns the variable with which the script uses it."""
+        for shard in self.shards:
+            shard.run(f"CREATE USER {user}@localhost")
+            self.addCleanup(shard.run, f"DROP USER IF EXISTS {user}@localhost")
+        self.grant(user, *grants)
+        self.install(user, f'exec mysql "$@" --user={user}')
+        return f"MYSQL={user}"
+
+    def grant(self, user, *grants):
+        for shard in self.shards:
+            shard.run(*(f"GRANT {grant} TO {user}@localhost" for grant in grants))
+
+    def test_each_step_works_with_the_documented_privileges(self):
+        replication = "REPLICATION CLIENT" if MYSQL else "SLAVE MONITOR"
+        others = {
+            "begin": ["LOCK TABLES ON blog.*", f"{replication} ON *.*"],
+            "check": [span(GUIDE, "SELECT (user, host)")],
+        }
+        for shard in self.shards:
+            shard.run("SET GLOBAL log_bin_trust_function_creators = 1")
+            self.addCleanup(shard.run, "SET GLOBAL log_bin_trust_function_creators = 0")
+
+        for step in ("begin", "check", "reject", "allow", "reject", "finish", "retire"):
+            if not (self.home / f"may_{step}").exists():
+                privileges = re.search(rf"(?m)^\|[^|]*`{step}`[^|]*\| `(.*?)`", GUIDE)[1]
+                self.create_account(f"may_{step}", f"{privileges} ON comments", *others.get(step, []))
+
+            self.assertNotIn("warning", self.shell(f"MYSQL=may_{step} {edit(BEGIN, 'begin', step)}"))
+
+            if step == "allow":
+                self.assertIn(self.generate(0), BANDS[0])
+
+    def test_check_names_the_privileges_that_it_lacks(self):
+        reader = self.create_account("reader", "SELECT ON blog.*")
+        monitor = f"{self.create_account('monitor', 'SELECT ON blog.*')} {CHECK[0]}"
+        self.follow(BEGIN)
+
+        self.assert_fails(monitor, "^[^\n]*grant the user the TRIGGER privilege on comments")
+        self.grant("monitor", "TRIGGER ON comments")
+        self.grant("monitor", re.search("still exists: grant the user (.*)", self.shell(monitor))[1])
+        self.assertRegex(self.shell(monitor), "^ok")
+
+        # No trigger is left to hide.
+        self.follow(REJECT, FINISH, RETIRE)
+        self.assertRegex(self.shell(f"{reader} {CHECK[0]}"), "^ok")
+
+    def test_check_finds_that_the_account_of_the_triggers_was_dropped(self):
+        self.shell(f"{self.create_account('leaver', 'ALL ON *.*')} {BEGIN[0]}")
+        self.follow(CHECK)
+        self.shards[1].run("DROP USER leaver@localhost")
+        self.assert_generates_nothing(1, "definer")
+
+        self.run_printed_statements(self.shell(CHECK[0], succeeds=False))
+
+        self.follow(CHECK)
+        self.assertIn(self.generate(1), BANDS[1])
 
     def test_shard_can_have_a_port(self):
         self.install("client", 'exec "$CLIENT" --no-defaults --user=root "$@"')
