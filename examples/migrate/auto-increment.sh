@@ -726,6 +726,14 @@ plain_definition() {
     fail "${shards[$1]}: SHOW CREATE TABLE does not list ${key[$1]}: remove its AUTO_INCREMENT with ALTER TABLE, and run retire again"
 }
 
+# Without a strict SQL mode, an insert that omits a plain integer column stores 0.
+warn_of_zero_ids() {
+    local mode
+    mode=$(sql "$1" "SELECT @@GLOBAL.sql_mode //")
+    [[ $mode == *STRICT_* ]] ||
+        warn "${shards[$1]} has no strict sql_mode, so without AUTO_INCREMENT, an insert that omits the id stores the id 0 instead of failing: add STRICT_TRANS_TABLES to the server's sql_mode"
+}
+
 step_retire() {
     local i alter suffix drops=''
     require_sequence
@@ -739,6 +747,7 @@ step_retire() {
     for suffix in probe generated_id explicit_id require_id; do drops+="DROP TRIGGER IF EXISTS $(trigger "$suffix") // "; done
     for i in "${!shards[@]}"; do
         if [[ -n ${key[i]} ]]; then
+            warn_of_zero_ids "$i"
             alter="ALTER TABLE $table_name MODIFY $(plain_definition "$i")"
             if [[ -n $triggers_only ]]; then
                 echo "${shards[i]}: still needs $alter"

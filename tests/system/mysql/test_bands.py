@@ -241,6 +241,18 @@ class Recipe(Shards):
         self.shell(f"{BEGIN[0]} --accept-repeats")
         self.assertIn(self.lease(), GAP[1:])
 
+    def test_begin_succeeds_after_it_deadlocks_a_transaction(self):
+        waiting = "SELECT id FROM information_schema.processlist WHERE state = 'Waiting for table metadata lock'"
+        with ThreadPoolExecutor(1) as pool, self.shards[0].connect() as connection, connection.cursor() as cursor:
+            connection.begin()
+            cursor.execute("SELECT count(*) FROM comments")
+            begin = pool.submit(self.follow, BEGIN)
+            wait_until(lambda: self.shards[0].run(waiting))
+
+            self.assertRaisesRegex(pymysql.MySQLError, "1213", cursor.execute, GENERATE[0])
+
+            begin.result()
+
     def test_concurrent_runs_give_no_band_twice(self):
         self.shell(f"{BEGIN[0]} & {edit(BEGIN, BOTH, 'shard2/blog shard1/blog')}; wait", succeeds=None)
 
@@ -784,6 +796,30 @@ class Setups(Shards):
         self.assertEqual(self.shards[0].run("SHOW TRIGGERS"), [])
         self.shards[0].run("SET foreign_key_checks = 0", printed.splitlines()[0].split("still needs ")[1])
         self.assert_generates_nothing(0, "doesn't have a default value")
+
+    def test_retire_warns_only_of_a_server_that_would_store_the_id_0(self):
+        lax = self.shards[1]
+        lax.run("SET GLOBAL sql_mode = ''")
+        self.addCleanup(lax.run, "SET GLOBAL sql_mode = DEFAULT")
+        self.follow(BEGIN, REJECT, FINISH)
+
+        for command in (f"{RETIRE[0]} --dry-run", RETIRE[0]):
+            ((shard, mode),) = re.findall(r"warning: (\S+) .*the id 0.*add (\w+)", self.shell(command))
+            self.assertEqual(shard, "shard2/blog")
+
+        self.assertEqual(lax.run(GENERATE[0], "SELECT id FROM comments"), [0])
+        lax.run(f"SET GLOBAL sql_mode = '{mode}'")
+        self.assert_generates_nothing(1, "doesn't have a default value")
+
+    def test_loop_over_tables_stops_at_a_failure_and_can_run_again(self):
+        (loop,) = examples("Many tables")
+        self.assert_fails(loop[0], "has no table photos")
+        for shard in self.shards:
+            shard.run("CREATE TABLE photos LIKE comments")
+
+        self.follow(loop, CHECK)
+
+        self.shell(edit(CHECK, "comments", "photos"))
 
     def test_option_file_supplies_a_password_and_cannot_hide_an_error(self):
         server = self.shards[0]
