@@ -56,7 +56,7 @@ class Event(Native):
         """Checks that the manual admits that `check` passes after the event, and that --renew gives new ids."""
         address = self.address_on(server)
         output = self.check(address)
-        self.assertRegex(RUNBOOKS, rf"\n\| [^|]*{event}[^|]* \| (Passes|Warns) \| [^|]*--renew")
+        self.assertRegex(RUNBOOKS, rf"\n\| [^|]*{event}[^|]* \| (Passes|Can pass|Warns) \| [^|]*--renew")
 
         self.convert(address, "--renew")
 
@@ -66,6 +66,8 @@ class Event(Native):
 
 
 class Events(Event):
+    SETTINGS = ("wal_level=logical",)
+
     def test_restart_crash_vacuum_and_renames_keep_the_range(self):
         mark = self.cluster.mark(self.sequence)
         self.server.stop()
@@ -98,6 +100,19 @@ class Events(Event):
         self.assertEqual(self.cluster.mark(self.sequence), mark)
 
         self.assertIn(OTHER_ADDRESS, self.assert_only_renewal_helps(replica, "failover"))
+
+    def test_logical_move_to_a_server_that_was_seeded_from_a_snapshot(self):
+        self.original.run("CREATE PUBLICATION move FOR ALL TABLES", "postgres")
+        new = Postgres(self, primary=self.server)
+        new.run("SELECT pg_promote()")
+        with new.connect("postgres", self.original.name) as subscriber:
+            subscriber.execute(f"CREATE SUBSCRIPTION move CONNECTION '{self.original}' PUBLICATION move WITH (copy_data = false)")
+            self.ids += self.insert_on(self.server)
+            self.original.run("TRUNCATE photos")
+            wait_until(lambda: not subscriber.execute(f"TABLE {self.table}").fetchall())
+            subscriber.execute("DROP SUBSCRIPTION move")
+
+        self.assert_only_renewal_helps(new, "logical replication")
 
     def test_disk_copy_at_another_address_and_in_place(self):
         clone = Postgres(self, primary=self.server)
