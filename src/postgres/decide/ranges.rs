@@ -239,8 +239,9 @@ fn owner_address(
         "this database has the ranges of {old}, so it may be a promoted replica or a clone"
     );
     let hint = format!(
-        "if that database still takes inserts or has rows that this one lacks, run `convert` with \
-         --renew, or list it too; if it is gone or is this database, {}",
+        "if that database is still a shard, list it too; if it still takes inserts, or this one has lost commits \
+         as in an asynchronous failover, run `convert` with --renew on only this shard, and then without it on \
+         all shards; if it is this database, or was stopped and no commit was lost, {}",
         peers::forget_hint(old)
     );
     warnings.push(Finding::new(what, hint).on(shard));

@@ -83,6 +83,9 @@ impl<'a> Comparison<'a> {
         comparison
             .compare_sequences(groups, shards, client, wanted)
             .await?;
+        if wanted.renews {
+            comparison.accept_missing_shards();
+        }
         Ok(comparison)
     }
 
@@ -294,6 +297,16 @@ impl<'a> Comparison<'a> {
                 "add --margin N, where N exceeds the ids that it could have leased since the last `convert`, or \
                  the native ranges that release 0.8.0 has given it; see docs/operate/shards.md#recovery",
             ));
+        }
+    }
+
+    /// Replaces the advice to list the missing shards, because a renewal would then spend their ranges too.
+    fn accept_missing_shards(&mut self) {
+        let missing: Vec<_> = self.peers.missing().collect();
+        for warning in self.warnings.iter_mut().filter(|it| missing.contains(it)) {
+            warning.hint = format!(
+                "afterwards {CONVERT_HINT} without --renew, so that they record the new ranges"
+            );
         }
     }
 

@@ -101,6 +101,26 @@ class Events(Event):
 
         self.assertIn(OTHER_ADDRESS, self.assert_only_renewal_helps(replica, "failover"))
 
+    def test_hint_after_a_lossy_failover_renews_only_that_shard(self):
+        other_server = Postgres(self)
+        other_server.run(f"CREATE TABLE {self.table} (id bigserial PRIMARY KEY)")
+        other = other_server.address()
+        self.convert(self.original, other)
+        bounds = other_server.run(BOUNDS.replace("photos", self.table))
+        replica = Postgres(self, primary=self.server)
+        replica.run("SELECT pg_promote()")
+        self.ids += self.insert_on(self.server)
+        promoted = self.address_on(replica)
+        hint = "asynchronous failover, run `convert` with --renew on only this shard, and then without it on all shards"
+        self.assertIn(hint, self.check(promoted, other))
+
+        self.assertNotIn("list it", self.cluster.convert(promoted, "--renew"))
+        self.convert(promoted, other)
+
+        self.assertNotIn("warning", self.check(promoted, other))
+        self.assertEqual(other_server.run(BOUNDS.replace("photos", self.table)), bounds)
+        self.assert_shared(*self.ids, *self.insert_on(replica))
+
     def test_logical_move_to_a_server_that_was_seeded_from_a_snapshot(self):
         self.original.run("CREATE PUBLICATION move FOR ALL TABLES", "postgres")
         new = Postgres(self, primary=self.server)

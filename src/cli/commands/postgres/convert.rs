@@ -90,7 +90,7 @@ pub(super) struct Args {
     /// Ids in each native range [default: 10^12, or 1/128 of the remaining ones if that is less]
     #[arg(long, value_name = "N", conflicts_with_all = ["reserve", "max_age"])]
     range: Option<NonZeroU64>,
-    /// Give each native key a new range, such as after a failover that has lost commits
+    /// Give each native key of the listed shards a new range, such as after a failover that has lost commits
     #[arg(long, conflicts_with_all = ["reserve", "max_age"])]
     renew: bool,
     /// Ids to leave to the local sequences until their switch [default: up to 1000000]
