@@ -137,6 +137,7 @@ impl Group<'_> {
         wanted: &Wanted,
     ) -> Result<Decision, Finding> {
         found.map_or(Ok(()), rules::require_active)?;
+        let mut warnings = Vec::from_iter(self.test_prefix(wanted)?);
         let lost_grants = self.lost_grants(reading, found);
         let leased_id = reading.leased.as_ref().map(|it| it.id);
         let known = found
@@ -191,7 +192,6 @@ impl Group<'_> {
         );
 
         let is_requested = wanted.mode.is_some() && self.scope == Scope::Selected;
-        let mut warnings = Vec::new();
         let supply = match mode {
             None => Supply::Unbuffered,
             Some(Mode::Native) => {

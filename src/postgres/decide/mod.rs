@@ -10,6 +10,7 @@ pub(crate) mod margin;
 mod max_lease;
 pub(crate) mod naming;
 pub(crate) mod peers;
+mod prefix;
 pub(crate) mod range_size;
 pub(crate) mod ranges;
 pub(crate) mod reading;
@@ -53,12 +54,9 @@ pub(crate) struct Wanted {
 
 impl Wanted {
     pub(crate) fn prefix(&self, surveys: &[Survey]) -> String {
-        let records = surveys.iter().filter_map(|it| it.records.shard.as_ref());
-        let recorded = records.map(|it| &it.prefix).find(|it| !it.is_empty());
-        self.prefix
-            .as_ref()
-            .or(recorded)
-            .cloned()
-            .unwrap_or_default()
+        let prefix = self.prefix.as_deref();
+        prefix
+            .unwrap_or_else(|| prefix::recorded(surveys))
+            .to_owned()
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::postgres::decide::rules::CONVERT_HINT;
+use crate::postgres::decide::rules::{CONVERT_HINT, STAGING};
 use crate::postgres::error::Finding;
 use crate::postgres::state::database::{Database, ShardId};
 use crate::postgres::state::survey::Survey;
@@ -100,7 +100,7 @@ impl Peers {
             Finding::new(
                 format!("{address} was converted with these shards, but is not listed"),
                 format!(
-                    "list it; if it no longer exists or has another address, {}",
+                    "if the listed databases are staging copies, see {STAGING}; otherwise list it; if it no longer exists or has another address, {}",
                     forget_hint(address)
                 ),
             )

@@ -12,6 +12,7 @@ use crate::postgres::state::keys::{Key, Source};
 use crate::postgres::state::survey::Survey;
 
 pub(crate) const CONVERT_HINT: &str = "run `highwater postgres convert` on all shards";
+pub(crate) const STAGING: &str = "docs/guide/shards.md#staging-copies";
 pub(crate) const REPAIR: &str = "docs/operate/shards.md#repair-a-key";
 
 /// Returns a problem for each key whose shards do not or cannot share one sequence.

@@ -11,7 +11,7 @@ use crate::postgres::decide::Wanted;
 use crate::postgres::decide::decision::{Change, PlannedSequence};
 use crate::postgres::decide::group::{self, Group, Part, Scope};
 use crate::postgres::decide::peers::Peers;
-use crate::postgres::decide::rules::{self, CONVERT_HINT, REPAIR};
+use crate::postgres::decide::rules::{self, CONVERT_HINT, REPAIR, STAGING};
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::read::constraints;
 use crate::postgres::read::sequences::{self, has_code};
@@ -356,7 +356,9 @@ impl PlannedSequence<'_> {
                     Some(None) => continue,
                     None => format!("the sequence {relation} is still native"),
                 };
-                let hint = format!("unless this database is a copy for tests, {CONVERT_HINT}");
+                let hint = format!(
+                    "if this database is a shard, {CONVERT_HINT}; for a staging copy, see {STAGING}"
+                );
                 differences.push(Finding::new(what, hint));
                 continue;
             }

@@ -105,16 +105,9 @@ impl<'a> Plan<'a> {
                 "to skip ids, run `highwater sequence advance`",
             ));
         }
-        if options.wanted.renews
-            && !sequences
-                .iter()
-                .any(|sequence| sequence.decision.is_native())
-        {
-            preview.warnings.push(Finding::new(
-                "--renew has no effect, because no selected key is native",
-                "to drop the ids of buffers, run `highwater postgres discard`",
-            ));
-        }
+        preview
+            .warnings
+            .extend(unused_native_flags(sequences, &options.wanted));
         let new_server = (!is_native)
             .then(|| options.listener.for_new_server(surveys))
             .transpose();
@@ -130,6 +123,27 @@ impl<'a> Plan<'a> {
             preview,
         })
     }
+}
+
+/// Returns a warning for each flag that applies only to native keys, if no such key is selected.
+fn unused_native_flags(sequences: &[PlannedSequence<'_>], wanted: &Wanted) -> Vec<Finding> {
+    let mut warnings = Vec::new();
+    if sequences.iter().any(|it| it.decision.is_native()) {
+        return warnings;
+    }
+    if wanted.renews {
+        warnings.push(Finding::new(
+            "--renew has no effect, because no selected key is native",
+            "to drop the ids of buffers, run `highwater postgres discard`",
+        ));
+    }
+    if wanted.range_size.is_some() {
+        warnings.push(Finding::new(
+            "--range has no effect, because no selected key is native",
+            "add --native, or remove --range",
+        ));
+    }
+    warnings
 }
 
 /// Returns whether the run needs no link.

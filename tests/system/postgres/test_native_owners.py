@@ -314,6 +314,13 @@ class Claims(Native):
         self.convert(*shards)
         self.assertNotIn("warning", self.check(*shards))
 
+    def test_range_for_a_key_with_a_buffer_gets_a_warning(self):
+        shard = self.shard()
+
+        self.assertRegex(self.cluster.convert(shard, "--range", 10**6), "--range has no effect.*\n.*add --native")
+
+        self.assertNotIn("warning", self.cluster.convert(shard, "--range", 10**6, "--native"))
+
     def test_forget_reports_an_address_that_no_shard_has_recorded(self):
         output = self.cluster.convert(self.shard(), "--native", "--forget", "postgresql://admin:secret@db9/shop")
 

@@ -381,6 +381,39 @@ class NativeRecipes(Pages):
         self.assertCountEqual(self.sql("TABLE photos", ["shard2"]), self.sql("TABLE likes"))
         self.shell(CHECK)
 
+    def test_each_refresh_of_staging_gets_its_own_sequences_and_spends_no_id_of_the_shards(self):
+        self.create()
+        self.shell(f"{CONVERT} --native")
+        show = "highwater sequence show photos_id_seq --json"
+        mark = json.loads(self.shell(show).output)["high"]
+        copies = ["staging1", "staging2"]
+        convert, check = (command.replace("shard", "staging") for command in (f"{CONVERT} --native", CHECK))
+
+        for refresh in range(2):
+            for copy, shard in zip(copies, SHARDS):
+                self.shell(f"createdb {copy} && pg_dump {shard} | psql -Xq {copy}")
+            self.assertIn("#staging-copies", self.shell(check, code=10).screen)
+            self.assertIn("#staging-copies", self.shell(f"{convert} --prefix staging.", code=4).screen)
+
+            ((step, _),) = commands(block(GUIDE, "Staging copies", "console"))
+            self.shell(f"date() {{ echo {refresh}; }}; {step}")
+
+            self.assertNotIn("warning", self.shell(f"{convert} && {check}").screen)
+            self.assert_shared(self.sql(INSERT, copies))
+            self.shell("dropdb staging1 && dropdb staging2")
+        self.assertEqual(json.loads(self.shell(show).output)["high"], mark)
+
+    def test_runbook_renews_one_shard(self):
+        self.create()
+        self.shell(f"{CONVERT} --native")
+        before = self.sql(INSERT)
+
+        ((step, _),) = commands(block(RUNBOOKS, "Copies and rewinds", "console"))
+        self.shell(step)
+
+        self.assertEqual([new - old > 1 for old, new in zip(before, self.sql(INSERT))], [False, True])
+        self.assertNotIn("warning", self.shell(CHECK).screen)
+
     def test_owner_restores_a_dump_only_without_its_owners(self):
         self.create()
         self.shell(f"{CONVERT} --native")

@@ -3,5 +3,6 @@
 mod joins;
 mod model;
 mod owners;
+mod prefixes;
 mod properties;
 mod sizes;

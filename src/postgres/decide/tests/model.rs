@@ -18,7 +18,9 @@ use crate::postgres::error::Finding;
 use crate::postgres::state::buffer::Mode;
 use crate::postgres::state::database::{Database, Setup, ShardId};
 use crate::postgres::state::keys::{Key, LocalSequence, Reference, Source};
-use crate::postgres::state::record::{LocalRecord, NativeRange, SequenceRecord, SharedSettings};
+use crate::postgres::state::record::{
+    LocalRecord, NativeRange, SequenceRecord, ShardRecord, SharedSettings,
+};
 use crate::postgres::state::survey::Survey;
 
 pub(super) const SMALLINT: u64 = (1 << 15) - 1;
@@ -53,6 +55,8 @@ pub(super) struct Model {
     pub(super) shared: Option<(SharedSettings, u64)>,
     /// Whether a worker has leased from the sequence.
     pub(super) has_leases: bool,
+    /// The prefix that the shards have recorded.
+    pub(super) prefix: String,
 }
 
 pub(super) fn native() -> Wanted {
@@ -83,6 +87,7 @@ impl Model {
             reference_max: None,
             shared: None,
             has_leases: false,
+            prefix: String::new(),
         };
         for &count in schemas {
             model.add_shard(count);
@@ -246,6 +251,10 @@ impl Model {
             },
             ..Survey::default()
         };
+        survey.records.shard = (!self.prefix.is_empty()).then(|| ShardRecord {
+            prefix: self.prefix.clone(),
+            ..ShardRecord::default()
+        });
         let mut record = shard.record.clone();
         for (schema, table) in (0..).zip(&shard.tables) {
             let [min, max] = table
