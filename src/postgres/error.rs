@@ -90,18 +90,52 @@ pub(crate) struct Finding {
     pub(crate) shards: Vec<String>,
     pub(crate) what: String,
     pub(crate) hint: String,
+    #[serde(skip)]
+    pub(crate) risk: Risk,
+    /// `None` if the finding needs a fix of its own.
+    #[serde(skip)]
+    pub(crate) cause: Option<Box<Cause>>,
+}
+
+/// The harm of a finding, with the worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Risk {
+    RepeatedIds,
+    Other,
+}
+
+/// A cause that can affect many keys, sequences or shards, and the one that a finding is about.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Cause {
+    pub(crate) name: String,
+    pub(crate) subject: String,
 }
 
 impl Finding {
-    pub(super) fn new(what: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub(crate) fn new(what: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             shards: Vec::new(),
             what: what.into(),
             hint: hint.into(),
+            risk: Risk::Other,
+            cause: None,
         }
     }
 
-    pub(super) fn on(mut self, shard: impl Display) -> Self {
+    pub(crate) fn risking(self, risk: Risk) -> Self {
+        Self { risk, ..self }
+    }
+
+    /// Lets the text output combine the findings that have a cause of this name.
+    pub(crate) fn caused_by(mut self, name: impl Display, subject: impl Display) -> Self {
+        self.cause = Some(Box::new(Cause {
+            name: name.to_string(),
+            subject: subject.to_string(),
+        }));
+        self
+    }
+
+    pub(crate) fn on(mut self, shard: impl Display) -> Self {
         self.shards.push(shard.to_string());
         self
     }

@@ -103,7 +103,7 @@ impl Peers {
                     "if the listed databases are staging copies, see {STAGING}; otherwise list it; if it no longer exists or has another address, {}",
                     forget_hint(address)
                 ),
-            )
+            ).caused_by("unlisted shard", address)
         })
     }
 

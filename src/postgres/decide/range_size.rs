@@ -216,7 +216,7 @@ impl<'a> Room<'a> {
                     self.group.name
                 ),
                 "to take more, pass --range, and select only this key with --table, by its table or its sequence",
-            )
+            ).caused_by(format_args!("reduced {subject}"), &self.group.name)
         })
     }
 
@@ -230,7 +230,10 @@ impl<'a> Room<'a> {
         let mut warnings = Vec::new();
         // An operator who has got the requested size needs no reason.
         if size < sizes.requested.unwrap_or(WIDE_RANGE_IDS) {
-            let because = |(reason, hint)| Finding::new(format!("{what}, because {reason}"), hint);
+            let because = |(reason, hint): (String, String)| {
+                let cause = format!("{reason}: {hint}");
+                Finding::new(format!("{what}, because {reason}"), hint).caused_by(cause, name)
+            };
             warnings.extend(self.reason_for_maximum().map(because));
             warnings.extend(
                 self.reason_for_share()
@@ -241,7 +244,7 @@ impl<'a> Room<'a> {
         if size < SMALL_RANGE_IDS && warnings.is_empty() {
             let hint = "if a shard may use more before the next `convert`, select only this key with --table, and pass \
                 a larger --range";
-            warnings.push(Finding::new(what, hint));
+            warnings.push(Finding::new(what, hint).caused_by("small range", name));
         }
         warnings
     }

@@ -16,7 +16,7 @@ use crate::postgres::decide::peers;
 use crate::postgres::decide::range_size::Sizes;
 use crate::postgres::decide::reading::Reading;
 use crate::postgres::decide::unused::{self, Holder};
-use crate::postgres::error::Finding;
+use crate::postgres::error::{Finding, Risk};
 use crate::postgres::state::database::{Database, ShardId};
 use crate::postgres::state::keys::Reference;
 use crate::postgres::state::record::NativeRange;
@@ -39,6 +39,15 @@ pub(crate) enum Defect {
     Outgrown,
     /// The operator knows of a rewind that nothing shows.
     Requested,
+}
+
+impl Defect {
+    pub(crate) fn risk(self) -> Risk {
+        match self {
+            Self::BoundsLost | Self::Overlaps | Self::Copied | Self::Behind => Risk::RepeatedIds,
+            Self::Low { .. } | Self::Outgrown | Self::Requested => Risk::Other,
+        }
+    }
 }
 
 impl Display for Defect {
@@ -244,7 +253,11 @@ fn owner_address(
          all shards; if it is this database, or was stopped and no commit was lost, {}",
         peers::forget_hint(old)
     );
-    warnings.push(Finding::new(what, hint).on(shard));
+    warnings.push(
+        Finding::new(what, hint)
+            .risking(Risk::RepeatedIds)
+            .on(shard),
+    );
     old.clone()
 }
 

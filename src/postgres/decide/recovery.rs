@@ -14,7 +14,7 @@ use crate::postgres::decide::group::{Group, INTEGER_MAX, Part};
 use crate::postgres::decide::margin::Usage;
 use crate::postgres::decide::max_lease;
 use crate::postgres::decide::reading::{Leased, Reading};
-use crate::postgres::error::Finding;
+use crate::postgres::error::{Finding, Risk};
 use crate::postgres::state::record::SharedSettings;
 
 const SMALLINT_MAX: u64 = i16::MAX.unsigned_abs() as u64;
@@ -74,7 +74,7 @@ impl Group<'_> {
         // The mark may have passed the listed shards' ids since, or be below those of other users.
         let former = reading.former_cluster.as_ref()?;
         let what = format!("the shards' cluster {former} was restored or replaced");
-        Some(Finding::new(what, HINT))
+        Some(Finding::new(what, HINT).risking(Risk::RepeatedIds))
     }
 
     fn id_above_mark(
@@ -92,7 +92,9 @@ impl Group<'_> {
             }
             Some(_) => format!("the leased id {id} is above the mark of the sequence {name}"),
         };
-        Some(Finding::new(what, HINT).on(&leased.shard))
+        let cause = found.map_or("lost sequence", |_| "lost grants");
+        let finding = Finding::new(what, HINT).risking(Risk::RepeatedIds);
+        Some(finding.caused_by(cause, name).on(&leased.shard))
     }
 
     /// Fails if a stored id is far above every grant. It may be a sentinel or a typo, and a mark can

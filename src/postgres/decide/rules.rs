@@ -6,7 +6,7 @@ use highwater_common::sequence::SequenceName;
 use highwater_common::wire::SequenceStatusBody;
 
 use crate::postgres::decide::selection::Selection;
-use crate::postgres::error::Finding;
+use crate::postgres::error::{Finding, Risk};
 use crate::postgres::state::database::Database;
 use crate::postgres::state::keys::{Key, Source};
 use crate::postgres::state::survey::Survey;
@@ -44,7 +44,11 @@ pub(crate) fn disagreements(surveys: &[Survey], selection: &Selection) -> Vec<Fi
             let expected = other.shared_sequence().unwrap_or("a local sequence");
             let what = format!("{key} uses {expected} on {other_shard}, but here {difference}");
             let hint = format!("give it the same default and comments on all shards; see {REPAIR}");
-            problems.push(Finding::new(what, hint).on(shard));
+            problems.push(
+                Finding::new(what, hint)
+                    .risking(Risk::RepeatedIds)
+                    .on(shard),
+            );
         }
     }
     problems

@@ -12,7 +12,7 @@ use crate::postgres::decide::decision::{Change, PlannedSequence};
 use crate::postgres::decide::group::{self, Group, Part, Scope};
 use crate::postgres::decide::peers::Peers;
 use crate::postgres::decide::rules::{self, CONVERT_HINT, REPAIR, STAGING};
-use crate::postgres::error::{Error, Finding};
+use crate::postgres::error::{Error, Finding, Risk};
 use crate::postgres::read::constraints;
 use crate::postgres::read::sequences::{self, has_code};
 use crate::postgres::shard::{Shard, each, parts_of};
@@ -105,7 +105,11 @@ impl<'a> Comparison<'a> {
             let what = "highwater.next_id is the stand-in, which counts locally";
             let hint =
                 "if this database is a shard, run `highwater postgres convert` on all shards";
-            self.differences.push(Finding::new(what, hint).on(shard));
+            self.differences.push(
+                Finding::new(what, hint)
+                    .risking(Risk::RepeatedIds)
+                    .on(shard),
+            );
             return;
         }
 
@@ -175,7 +179,7 @@ impl<'a> Comparison<'a> {
                     sequence.relation,
                     sequence.mark_hint()
                 ),
-            ),
+            ).caused_by("named sequence", &sequence.relation),
             Source::LateBound(sequence) => Finding::new(
                 format!("{key} counts locally, through a default that `convert` cannot switch"),
                 format!(
@@ -193,7 +197,8 @@ impl<'a> Comparison<'a> {
             | Source::Function
             | Source::Application => return,
         };
-        self.undecided.push(undecided.on(shard));
+        self.undecided
+            .push(undecided.risking(Risk::RepeatedIds).on(shard));
     }
 
     async fn compare_sequences(
@@ -258,15 +263,16 @@ impl<'a> Comparison<'a> {
         let mut differences = Vec::from_iter(decision.lost_grants.clone());
         let is_missing = matches!(decision.change, Change::Create | Change::Recreate);
         if is_missing && differences.is_empty() && group.parts.iter().any(Part::is_leasing) {
-            differences.push(Finding::new(
-                format!("the sequence {name} does not exist"),
-                CONVERT_HINT,
-            ));
+            differences.push(
+                Finding::new(format!("the sequence {name} does not exist"), CONVERT_HINT)
+                    .caused_by("missing sequence", name),
+            );
         }
         if decision.has_repeating_buffer {
             let what =
                 format!("a buffer of {name} has unused ids that a shard already stores or holds");
-            differences.push(Finding::new(what, CONVERT_HINT));
+            let finding = Finding::new(what, CONVERT_HINT).risking(Risk::RepeatedIds);
+            differences.push(finding.caused_by("repeating buffer", name));
         }
         for part in &group.parts {
             differences.extend(
@@ -351,15 +357,21 @@ impl PlannedSequence<'_> {
             let relation = &local.sequence.relation;
             if local.range.is_some() {
                 let id = (part.shard().id, local.sequence.oid);
-                let what = match self.decision.ranges().map(|ranges| ranges.defects.get(&id)) {
-                    Some(Some(defect)) => format!("the sequence {relation} {defect}"),
-                    Some(None) => continue,
-                    None => format!("the sequence {relation} is still native"),
-                };
+                let (state, risk) =
+                    match self.decision.ranges().map(|ranges| ranges.defects.get(&id)) {
+                        Some(Some(defect)) => (defect.to_string(), defect.risk()),
+                        Some(None) => continue,
+                        None => ("is still native".to_owned(), Risk::Other),
+                    };
+                let what = format!("the sequence {relation} {state}");
                 let hint = format!(
                     "if this database is a shard, {CONVERT_HINT}; for a staging copy, see {STAGING}"
                 );
-                differences.push(Finding::new(what, hint));
+                differences.push(
+                    Finding::new(what, hint)
+                        .risking(risk)
+                        .caused_by(state, relation),
+                );
                 continue;
             }
             let hint = format!("{CONVERT_HINT}; {}", local.sequence.mark_hint());
@@ -373,26 +385,33 @@ impl PlannedSequence<'_> {
                 None => String::new(),
             };
             let keys = local.keys.iter();
-            differences
-                .extend(keys.map(|key| Finding::new(format!("{key} counts locally{cap}"), &hint)));
+            differences.extend(keys.map(|key| {
+                Finding::new(format!("{key} counts locally{cap}"), &hint)
+                    .risking(Risk::RepeatedIds)
+                    .caused_by(format_args!("counts locally{cap}"), key)
+            }));
         }
         if self.decision.is_native() {
             let leasing = part
                 .converted
                 .iter()
                 .filter(|key| matches!(key.source, Source::Highwater { .. }));
-            differences.extend(
-                leasing.map(|key| Finding::new(format!("{key} is not native yet"), CONVERT_HINT)),
-            );
+            differences.extend(leasing.map(|key| {
+                Finding::new(format!("{key} is not native yet"), CONVERT_HINT)
+                    .caused_by("not native", key)
+            }));
         }
         for key in part
             .lost_keys()
             .chain(part.unbound_keys().map(|(key, _)| key))
         {
-            differences.push(Finding::new(
-                format!("{key} was converted to {name}, but has no default"),
-                format!("{CONVERT_HINT}, or mark its table as local; see {REPAIR}"),
-            ));
+            differences.push(
+                Finding::new(
+                    format!("{key} was converted to {name}, but has no default"),
+                    format!("{CONVERT_HINT}, or mark its table as local; see {REPAIR}"),
+                )
+                .caused_by("lost default", key),
+            );
         }
         let Some(buffer) = part.buffer.filter(|_| !part.shard().setup.has_stand_in) else {
             return differences;
@@ -406,7 +425,8 @@ impl PlannedSequence<'_> {
         } else {
             return differences;
         };
-        differences.push(Finding::new(what, CONVERT_HINT));
+        let cause = what.replace(name.as_str(), "");
+        differences.push(Finding::new(what, CONVERT_HINT).caused_by(cause, name));
         differences
     }
 }

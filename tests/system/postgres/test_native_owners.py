@@ -1,5 +1,6 @@
 """Takes a native shard through each event that copies, moves or rewinds it, as in "Copies and rewinds" of the reference."""
 
+import json
 import os
 import re
 import shlex
@@ -320,6 +321,19 @@ class Claims(Native):
         self.assertRegex(self.cluster.convert(shard, "--range", 10**6), "--range has no effect.*\n.*add --native")
 
         self.assertNotIn("warning", self.cluster.convert(shard, "--range", 10**6, "--native"))
+
+    def test_text_has_one_problem_for_a_restore_and_no_unchanged_row_while_json_has_all(self):
+        shard = self.shard("; ".join(f"CREATE TABLE photos_{number} (id bigserial)" for number in range(5)))
+        self.assertIn("SETTING", self.cluster.convert(shard, "--native"))
+        self.assertNotIn(self.table, self.cluster.convert(shard))
+        self.assertEqual(len(self.convert(shard)["sequences"]), 6)
+        copy = self.copy(shard)
+
+        output = self.check(copy, code=CHECK_FAILED)
+
+        self.assertRegex(output, f"^problem: .*{REPLACED}.*\n  likewise: .* and 2 more")
+        self.assertEqual(output.count("problem:"), 1)
+        self.assertEqual(len(json.loads(self.check(copy, "--json", code=CHECK_FAILED))["problems"]), 6)
 
     def test_forget_reports_an_address_that_no_shard_has_recorded(self):
         output = self.cluster.convert(self.shard(), "--native", "--forget", "postgresql://admin:secret@db9/shop")

@@ -1,6 +1,6 @@
 //! `highwater postgres check`: prints the problems of converted shards, and their reserves.
 
-use super::{Shards, Tables, counted, note};
+use super::{Shards, Tables, counted, findings};
 use crate::cli::args::Connect;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::humanize::precise_duration;
@@ -45,12 +45,8 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
         }
     };
     args.connect.pin().warn_of_mismatch(&report.cluster, output);
-    for warning in &report.warnings {
-        note("warning", warning, output);
-    }
-    for problem in &report.problems {
-        note("problem", problem, output);
-    }
+    findings::print("problem", &report.problems, output);
+    findings::print("warning", &report.warnings, output);
     let shards = counted(surveys.len(), "shard");
     let mut problems = counted(report.problems.len(), "problem");
     if !report.unchecked_keys.is_empty() {

@@ -1,13 +1,15 @@
 //! `highwater postgres convert`: previews the conversion, and applies it once it is confirmed.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::num::NonZeroU64;
+use std::slice;
 use std::time::Duration;
 
 use highwater_common::sequence::SequenceName;
 use serde::Serialize;
 
-use super::{Shards, Tables, address, confirm, counted, note, printable};
+use super::{Shards, Tables, address, confirm, counted, findings, printable};
 use crate::cli::args::{Connect, parse_duration};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output, Table};
@@ -93,7 +95,7 @@ pub(super) struct Args {
     /// Give each native key of the listed shards a new range, such as after a failover that has lost commits
     #[arg(long, conflicts_with_all = ["reserve", "max_age"])]
     renew: bool,
-    /// Ids to leave to the local sequences until their switch [default: up to 1000000]
+    /// Ids to leave to the local sequences until their switch [default: up to 1000000]; in a recovery, ids to skip above the shards' highest one
     #[arg(long, value_name = "N")]
     margin: Option<NonZeroU64>,
     /// Longest wait for a table's lock, during which its queries pause
@@ -195,9 +197,7 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
             },
         )?;
     }
-    for warning in &preview.warnings {
-        note("warning", warning, output);
-    }
+    findings::print("warning", &preview.warnings, output);
     if args.dry_run {
         if output.format() == Format::Text {
             output.note(UNTESTED);
@@ -282,7 +282,7 @@ async fn apply(
                  sequences of {name} may be capped"
             ));
         }
-        Progress::Warning(warning) => note("warning", warning, output),
+        Progress::Warning(warning) => findings::print("warning", slice::from_ref(warning), output),
     };
     let result = apply::run(plan, client, options, report).await;
     Ok(result.inspect_err(|_| show(&state.borrow()))?)
@@ -290,18 +290,32 @@ async fn apply(
 
 fn describe(preview: &Preview) -> String {
     let heading = [
-        "KEY", "SEQUENCE", "FIRST ID", "USED", "BUFFER", "ACTION", "CLUSTER",
+        "KEY", "SEQUENCE", "FIRST ID", "USED", "SETTING", "ACTION", "CLUSTER",
     ];
-    let table = preview
+    let (unchanged, changed): (Vec<_>, Vec<_>) = preview
         .sequences
         .iter()
-        .map(cells)
-        .fold(Table::new().row(heading), Table::row);
-    let skipped = preview
-        .skipped
-        .iter()
-        .map(|it| format!("skipped {}: {}", printable(&it.key), it.reason));
-    format!("{table}{}", skipped.collect::<Vec<_>>().join("\n"))
+        .partition(|it| it.action == Action::None);
+    let mut table = String::new();
+    if !changed.is_empty() {
+        let rows = changed.into_iter().map(cells);
+        table = rows.fold(Table::new().row(heading), Table::row).to_string();
+    }
+    let mut lines = Vec::new();
+    if !unchanged.is_empty() || preview.sequences.is_empty() {
+        lines.push(format!(
+            "no change for {}",
+            counted(unchanged.len(), "sequence")
+        ));
+    }
+    let mut skipped: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for it in &preview.skipped {
+        skipped.entry(it.reason).or_default().push(it.key.as_str());
+    }
+    for (reason, keys) in skipped {
+        lines.push(format!("skipped {}: {reason}", findings::abridged(&keys)));
+    }
+    format!("{table}{}", lines.join("\n"))
 }
 
 fn cells(planned: &Planned) -> [String; 7] {
@@ -315,7 +329,7 @@ fn cells(planned: &Planned) -> [String; 7] {
         1 => planned.first_id.to_string(),
         increment => format!("{} (increment {increment})", planned.first_id),
     };
-    let buffer = match planned.mode {
+    let setting = match planned.mode {
         Some(Mode::ReserveMs(time)) => format!("reserve {}", duration(time)),
         Some(Mode::MaxAgeMs(time)) => format!("max age {}", duration(time)),
         Some(Mode::Native) => match planned.range_size {
@@ -342,7 +356,7 @@ fn cells(planned: &Planned) -> [String; 7] {
         planned.sequence.to_string(),
         first_id,
         used,
-        buffer,
+        setting,
         action.to_owned(),
         change.to_owned(),
     ]

@@ -4,6 +4,7 @@ mod check;
 mod convert;
 mod detach;
 mod discard;
+mod findings;
 mod uninstall;
 
 use std::fmt::Display;
@@ -14,7 +15,7 @@ use tokio_postgres::error::SqlState;
 use crate::cli::confirmation;
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::{Format, Output};
+use crate::cli::output::Output;
 use crate::postgres::connection::Address;
 use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::{Error, Finding};
@@ -122,17 +123,6 @@ fn confirm(effect: impl Display, output: &Output) -> Result<(), CliError> {
         code: "undecided",
         diagnostic: declined,
     })
-}
-
-/// Prints a warning or a problem. JSON output has it in its result instead.
-fn note(kind: &str, finding: &Finding, output: &Output) {
-    if output.format() == Format::Text {
-        let hint = printable(&finding.hint);
-        output.note(format_args!(
-            "{kind}: {}\n  hint: {hint}",
-            printable(finding)
-        ));
-    }
 }
 
 /// Escapes the control characters that a name in a database can have, because they could rewrite

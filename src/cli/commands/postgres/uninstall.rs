@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Shards, confirm, counted, note, printable};
+use super::{Shards, confirm, counted, findings, printable};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output};
 use crate::postgres::read;
@@ -34,9 +34,7 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
     let surveys = read::surveys(&shards).await?;
     uninstall::require_unused(&shards, &surveys).await?;
     let warnings = uninstall::narrow_ranges(&surveys);
-    for warning in &warnings {
-        note("warning", warning, output);
-    }
+    findings::print("warning", &warnings, output);
     let count = counted(surveys.len(), "shard");
     if !args.yes {
         let effect = format!(
