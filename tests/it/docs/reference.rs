@@ -16,7 +16,7 @@ const END: &str = "<!-- End of the generated part. -->\n";
 /// Flags that exist but are left out of the help.
 const HIDDEN_FLAGS: [&str; 3] = ["--end-with-stdin", "--name", "--plant"];
 /// Flags of other programs that a page may name without a command.
-const FOREIGN_FLAGS: [&str; 7] = [
+const FOREIGN_FLAGS: [&str; 8] = [
     "--cfg",
     "--enable-threads",
     "--env-file",
@@ -24,6 +24,7 @@ const FOREIGN_FLAGS: [&str; 7] = [
     "--locked",
     "--profile",
     "--release",
+    "--removed",
 ];
 
 /// One argument or option in a help text.
