@@ -211,8 +211,8 @@ impl<'a> Room<'a> {
         (sizes.requested.is_some() || size > self.usual_size()).then(|| {
             Finding::new(
                 format!(
-                    "{subject} {size} is reduced to {largest} for {}, because one run takes at most 25% of a \
-                     key's remaining ids",
+                    "{subject} {size} is reduced to {largest} for {}, because that size would take more than \
+                     25% of the key's remaining ids",
                     self.group.name
                 ),
                 "to take more, pass --range, and select only this key with --table, by its table or its sequence",

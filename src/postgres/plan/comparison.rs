@@ -85,6 +85,7 @@ impl<'a> Comparison<'a> {
             .await?;
         if wanted.renews {
             comparison.accept_missing_shards();
+            comparison.reject_partial_conversions();
         }
         Ok(comparison)
     }
@@ -313,6 +314,26 @@ impl<'a> Comparison<'a> {
             warning.hint = format!(
                 "afterwards {CONVERT_HINT} without --renew, so that they record the new ranges"
             );
+        }
+    }
+
+    /// Keeps the renewal of one shard from converting a table, whose ids may be higher on a missing shard.
+    fn reject_partial_conversions(&mut self) {
+        if self.peers.missing().next().is_none() {
+            return;
+        }
+        let groups = self.sequences.iter().map(|sequence| &sequence.group);
+        let new = groups.filter(|group| !group.parts.iter().any(Part::knows_sequence));
+        for key in new.flat_map(|group| &group.parts).flat_map(Part::keys) {
+            self.obstacles.push(Finding::new(
+                format!(
+                    "{key} is not converted, and a shard that is not listed may have higher ids"
+                ),
+                format!(
+                    "add --skip {}.{}, because a conversion needs all shards",
+                    key.schema, key.table
+                ),
+            ));
         }
     }
 

@@ -609,6 +609,15 @@ class Recipe(Shards):
         self.shell(f"{BEGIN[0]} --sequence comments2")
         self.assertGreater(int(self.node.cli("next", "comments2")), BANDS[1][0])
 
+    def test_counters_of_an_abandoned_migration_can_be_moved_past_all_bands(self):
+        self.follow(BEGIN)
+        self.follow(*examples("Abandon a migration"))
+
+        for shard in self.shards:
+            shard.run(span(GUIDE, "ALTER TABLE comments AUTO_INCREMENT"))
+
+        self.assertGreater(min(self.generate(0), self.generate(1)), BANDS[-1][-1])
+
     def test_rollback_continues_above_all_ids(self):
         self.follow(BEGIN, REJECT, FINISH)
         granted = self.lease()

@@ -8,9 +8,10 @@ from unittest import mock
 
 from conversion import CHECK_FAILED, CONFLICT, Database
 from nodes import wait_until
+from pages import span
 from postgres import Postgres, programs, unprivileged
 from psycopg import errors
-from shard_pages import RUNBOOKS
+from shard_pages import GUIDE, RUNBOOKS
 from test_damage import NEWEST_POSTGRES
 from test_native import BOUNDS, Native
 from tools import run
@@ -127,7 +128,9 @@ class Events(Event):
         new = Postgres(self, primary=self.server)
         new.run("SELECT pg_promote()")
         with new.connect("postgres", self.original.name) as subscriber:
-            subscriber.execute(f"CREATE SUBSCRIPTION move CONNECTION '{self.original}' PUBLICATION move WITH (copy_data = false)")
+            subscriber.execute(
+                f"CREATE SUBSCRIPTION move CONNECTION '{self.original}' PUBLICATION move WITH (copy_data = false)"
+            )
             self.ids += self.insert_on(self.server)
             self.original.run("TRUNCATE photos")
             wait_until(lambda: not subscriber.execute(f"TABLE {self.table}").fetchall())
@@ -314,6 +317,30 @@ class Claims(Native):
 
         self.convert(*shards)
         self.assertNotIn("warning", self.check(*shards))
+
+    def test_renewal_of_one_shard_converts_no_table(self):
+        shards = self.shard(), self.shard()
+        self.convert_natively(*shards)
+        for shard in shards:
+            shard.run("CREATE TABLE albums (id bigserial PRIMARY KEY)", "postgres")
+
+        output = self.cluster.postgres("convert", shards[1], "--renew", "--yes", code=CONFLICT)
+
+        self.assertIn("add --skip public.albums", output)
+        self.convert(shards[1], "--renew", "--skip", "public.albums")
+        self.assertEqual(len(self.convert(*shards, "--renew")["sequences"]), 2)
+
+    def test_single_staging_copy_gets_the_whole_key_once_its_bounds_are_removed(self):
+        shard = self.shard(key="serial")
+        self.convert_natively(shard)
+        copy = self.copy(shard)
+        self.cluster.postgres("uninstall", copy, "--yes")
+
+        copy.run(span(GUIDE, "ALTER SEQUENCE photos_id_seq NO MINVALUE"), "postgres")
+        self.convert_natively(copy, "--prefix", "staging.")
+
+        shown = json.loads(self.cluster.cli("sequence", "show", f"staging.{self.sequence}", "--json"))
+        self.assertEqual(shown["max_value"], 2**31 - 1)
 
     def test_range_for_a_key_with_a_buffer_gets_a_warning(self):
         shard = self.shard()
