@@ -54,6 +54,8 @@ def node(directory):
 
 def go(directory):
     environment = {**os.environ, "GOCACHE": str(ROOT / "target/tools/go-cache"), "GOFLAGS": "-buildvcs=false"}
+    # Without a module cache, Go takes every directory for a part of it, and never notices a new or deleted file.
+    environment["GOMODCACHE"] = str(ROOT / "target/tools/go-modules")
     subprocess.run(["go", "build", "-o", directory / "driver"], cwd=DRIVERS / "go", env=environment, check=True)
     return [directory / "driver"]
 
