@@ -365,11 +365,12 @@ async fn charts_show_load_from_before_the_page_opened() {
 
     page.wait_for(".charts", |text| text.contains("granted"))
         .await;
-    // The charts are canvases, so capture the data that the reloaded page passes to uPlot.
+    // The charts are canvases, so capture the reloaded page's plots and their first data.
     page.reload_with(
-        "plotted = []; addEventListener('DOMContentLoaded', () => { \
+        "plotted = []; plots = []; addEventListener('DOMContentLoaded', () => { \
             uPlot = new Proxy(uPlot, { construct: (plot, [options, data, place]) => \
-                (plotted.push(structuredClone(data)), new plot(options, data, place)) }); })",
+                (plotted.push(structuredClone(data)), \
+                plots[plots.length] = new plot(options, data, place)) }); })",
     )
     .await;
     let latencies = "globalThis.plotted?.[1]?.[1].filter(Number.isFinite).length";
@@ -381,6 +382,14 @@ async fn charts_show_load_from_before_the_page_opened() {
         },
     )
     .await;
+
+    let filled = "plots.map(({ scales: { x }, data: [times] }) => \
+        x.min === times[0] && x.max === times.at(-1))";
+    assert_eq!(
+        page.run(filled).await,
+        json!([true, true, true]),
+        "a history of a few seconds fills the width of each chart"
+    );
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 import { abbreviated, count, milliseconds } from "./words.js";
 
-// The time span of a chart.
+// The longest time span of a chart. A shorter history also fills the width.
 const SECONDS = 600;
 const HEIGHT = 130;
 
@@ -65,11 +65,10 @@ function draw({ title, write, lines }, place, samples) {
         legend: { show: false },
         cursor: { y: false, drag: { x: false, y: false } },
         scales: {
-            x: { range: (_plot, _first, last) => [last - SECONDS, last] },
             y: { range: (_plot, _low, high) => [0, Math.max(high * 1.1, 1)] },
         },
         axes: [
-            { ...axis, grid: { show: false }, size: 28, space: 56, incrs: [60, 120, 300], values: (_plot, times) => times.map(clock) },
+            { ...axis, grid: { show: false }, size: 28, space: 60, incrs: [1, 5, 15, 30, 60, 120, 300], values: clock },
             { ...axis, grid: { stroke: colour("line"), width: 1 }, size: 46, space: 28, values: (_plot, ticks) => ticks.map(abbreviated) },
         ],
         series: [{}, ...lines.map((_line, index) => ({
@@ -97,6 +96,8 @@ function draw({ title, write, lines }, place, samples) {
     return { plot, add };
 }
 
-function clock(seconds) {
-    return new Date(seconds * 1000).toLocaleTimeString("en-GB", { timeStyle: "short" });
+// Labels the time axis, with seconds if its ticks are less than a minute apart.
+function clock(_plot, times, _axis, _space, step) {
+    const timeStyle = step < 60 ? "medium" : "short";
+    return times.map((seconds) => new Date(seconds * 1000).toLocaleTimeString("en-GB", { timeStyle }));
 }
