@@ -1,6 +1,6 @@
 //! Tests of `scripts/cluster`, used as the README describes.
 
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -84,6 +84,61 @@ async fn cluster_script_starts_kills_restarts_and_stops_nodes() {
             .outcome(),
         highwater::wire::ProblemOutcome::NotApplied
     );
+}
+
+/// Runs the script, and asserts that it fails with the log of `node`, which cannot bind `address`.
+fn assert_reports_taken_port(command: &mut Command, node: u64, address: &str) {
+    let output = command.output().unwrap();
+
+    let err = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{err}");
+    let exited = format!("scripts/cluster: node {node} exited during startup\n");
+    assert!(err.starts_with(&exited), "{err}");
+    let cause = format!("{address}: Address already in use");
+    assert!(err.contains(&cause), "{err}");
+    assert!(!err.contains("is not ready"), "{err}");
+}
+
+#[test]
+fn cluster_script_reports_the_node_that_exits_during_startup() {
+    for node in 1..=3 {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        let cluster =
+            LocalCluster::create(directory, ClusterSize::Three, cluster::program()).unwrap();
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_highwater"), directory.join(BINARY))
+            .unwrap();
+        let address = cluster.url(node).unwrap().replace("http://", "");
+        let _occupant = TcpListener::bind(&address).unwrap();
+        let _guard = StopGuard(directory);
+
+        assert_reports_taken_port(&mut script_command(directory, &["up"]), node, &address);
+    }
+}
+
+#[test]
+fn cluster_script_does_not_mistake_another_cluster_for_its_own() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let cluster = LocalCluster::create(directory, ClusterSize::Three, cluster::program()).unwrap();
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_highwater"), directory.join(BINARY)).unwrap();
+    let _guard = StopGuard(directory);
+    script(directory, &["up"]);
+    // The running node responds to the script while a second node 1 is slow to start.
+    let create = format!(
+        r#"printf '#!/bin/sh\nsleep 1\nexec "%s" "$@"\n' "$PWD/{BINARY}" > slow && chmod +x slow"#
+    );
+    run(isolated_command("bash")
+        .args(["-c", &create])
+        .current_dir(directory));
+    let mut restart = script_command(directory, &["restart", "1"]);
+    restart
+        .env("HIGHWATER_BIN", directory.join("slow"))
+        .env("HIGHWATER_DATA", directory.join("other data"));
+    // A node binds its peer address first.
+    let address = cluster.peer_address(1).unwrap().to_string();
+
+    assert_reports_taken_port(&mut restart, 1, &address);
 }
 
 #[test]
