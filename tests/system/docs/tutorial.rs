@@ -18,19 +18,9 @@ const SEPARATOR: &str = "--- exit code ";
 /// The commands that are not run: they build or test the project, or need a terminal.
 const NOT_RUN: [&str; 3] = ["cargo ", "scripts/demo", "highwater top"];
 
-/// Returns the commands of a page. A `python` block becomes a command, and the next `text` block
-/// is its output.
+/// Returns the commands of a page that the test runs.
 fn commands(page: &str) -> Vec<Example> {
-    let mut page = page.to_owned();
-    if let Some((before, rest)) = page.split_once("```python\n") {
-        let (program, rest) = rest.split_once("```\n").unwrap();
-        let (_, rest) = rest.split_once("```text\n").unwrap();
-        let program: String = program.lines().map(|line| format!("> {line}\n")).collect();
-        page = format!(
-            "{before}```console\n$ PYTHONPATH=clients/python python3 - << 'END'\n{program}> END\n{rest}"
-        );
-    }
-    let mut commands = examples(&page);
+    let mut commands = examples(page);
     commands.retain(|example| {
         !NOT_RUN
             .iter()
@@ -44,7 +34,7 @@ fn follow(page: &str, variables: &[(&str, &str)]) {
     let home = directory.path().join("home");
     let log = directory.path().join("log");
     fs::create_dir(&home).unwrap();
-    for name in ["clients", "cluster", "scripts"] {
+    for name in ["cluster", "scripts"] {
         symlink(
             Path::new(env!("CARGO_MANIFEST_DIR")).join(name),
             home.join(name),
@@ -69,7 +59,6 @@ fn follow(page: &str, variables: &[(&str, &str)]) {
         .env("PATH", std::env::var("PATH").unwrap())
         .envs([STABLE_LEADER])
         .envs(variables.iter().copied())
-        .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(&home)
         .stdin(Stdio::null())
         .stdout(output.try_clone().unwrap())
@@ -104,7 +93,7 @@ async fn readme_works_from_top_to_bottom() {
     if enter_private_network() {
         let directory = tempfile::tempdir().unwrap();
         let database = postgres(directory.path(), "shards").await;
-        // The page promises that this privilege is enough.
+        // The shard guide promises that this privilege is enough.
         let create_role = "CREATE ROLE reader LOGIN CREATEDB;";
         database.run("postgres", create_role).await;
         let variables = [
