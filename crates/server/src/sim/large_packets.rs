@@ -91,7 +91,7 @@ fn follower_with_the_longest_log_lets_a_connected_majority_go_first() {
     run_seeded(|| assert_majority_takes_over(5, 1, SMALL_MTU));
 }
 
-/// The periodic check alone would take 4 seconds to find the fault, or 25 with jumbo frames.
+/// The periodic check alone would take 4 seconds to find the fault.
 #[test]
 #[ignore = "slow: run scripts/test-faults"]
 fn node_checks_its_paths_early_while_its_entries_wait() {
