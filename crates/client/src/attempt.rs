@@ -7,7 +7,8 @@ use highwater_common::connection::ConnectionFailure;
 use highwater_common::wire::{
     CLUSTER_HEADER, HEDGED_HEADER, KEY_HEADER, OPTIONAL_HEADER, ProblemFacts,
 };
-use hyper_util::client::legacy::connect::CaptureConnection;
+use http::Extensions;
+use hyper_util::client::legacy::connect::{CaptureConnection, HttpInfo};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::{Instant, timeout_at};
 
@@ -52,6 +53,25 @@ pub(crate) struct Attempt<'a> {
 pub(crate) struct Reply {
     pub(crate) outcome: AttemptOutcome,
     pub(crate) source: Source,
+    connection: Option<CaptureConnection>,
+}
+
+impl Reply {
+    /// Returns the address to which the attempt has connected.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        let mut extras = Extensions::new();
+        let connected = self.connection.as_ref()?.connection_metadata();
+        connected.as_ref()?.get_extras(&mut extras);
+        extras.get().map(HttpInfo::remote_addr)
+    }
+
+    pub(crate) fn from_last_address(outcome: AttemptOutcome) -> Self {
+        Self {
+            outcome,
+            source: Source::LastAddress,
+            connection: None,
+        }
+    }
 }
 
 impl Client {
@@ -68,16 +88,20 @@ impl Client {
             resolver.expire(host);
         }
         let replacements = resolver.replacements();
-        let outcome = match self.state().connections() {
+        let (outcome, connection) = match self.state().connections() {
             Ok(connections) => self.exchange(&connections, attempt, facts).await,
-            Err(error) => AttemptOutcome::not_connected(error.to_string()),
+            Err(error) => (AttemptOutcome::not_connected(error.to_string()), None),
         };
         let source = resolver.source(host, replacements);
         let outcome = match source {
             Source::Answer => outcome,
             Source::LastAddress => self.check_last_address(attempt, outcome),
         };
-        Reply { outcome, source }
+        Reply {
+            outcome,
+            source,
+            connection,
+        }
     }
 
     /// Sends the attempt to one address of its node, over a connection of its own.
@@ -88,7 +112,7 @@ impl Client {
         facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
         match Connections::to_address(address, self.deadline, &self.shared().security) {
-            Ok(connections) => self.exchange(&connections, attempt, facts).await,
+            Ok(connections) => self.exchange(&connections, attempt, facts).await.0,
             Err(error) => AttemptOutcome::not_connected(error.to_string()),
         }
     }
@@ -120,17 +144,16 @@ impl Client {
             }
             AttemptOutcome::Success(_) | AttemptOutcome::Rejected(_) => return outcome,
         };
-        let cause = ConnectionFailure::NotAtLastAddress.message();
-        AttemptOutcome::not_connected(format!("{cause}: {detail}"))
+        AttemptOutcome::not_connected(not_at_last_address(detail))
     }
 
-    /// Sends the attempt once, over one of these connections.
+    /// Sends the attempt once, over one of these connections. Also returns that connection.
     async fn exchange(
         &self,
         connections: &Connections,
         attempt: &Attempt<'_>,
         facts: &mut ProblemFacts,
-    ) -> AttemptOutcome {
+    ) -> (AttemptOutcome, Option<CaptureConnection>) {
         let &Attempt { request, node, .. } = attempt;
         let left = attempt.deadline.saturating_duration_since(Instant::now());
         let margin = MARGIN_MAX.min(left / 5);
@@ -174,14 +197,15 @@ impl Client {
         };
         // Dropping an unfinished exchange closes its connection.
         let outcome = timeout_at(attempt.deadline, exchange).await;
-        outcome.unwrap_or_else(|_elapsed| self.handle_timeout(node, connection))
+        let outcome = outcome.unwrap_or_else(|_| self.handle_timeout(node, connection.as_ref()));
+        (outcome, connection)
     }
 
     /// Returns the outcome of an attempt that timed out.
     fn handle_timeout(
         &self,
         node: &NodeUrl,
-        connection: Option<CaptureConnection>,
+        connection: Option<&CaptureConnection>,
     ) -> AttemptOutcome {
         if connection.is_none_or(|connection| connection.connection_metadata().is_some()) {
             return AttemptOutcome::Unknown {
@@ -208,6 +232,12 @@ impl Client {
         };
         Setback { node, reason }
     }
+}
+
+/// Returns the cause of a failure at a last address.
+pub(crate) fn not_at_last_address(detail: &str) -> String {
+    let cause = ConnectionFailure::NotAtLastAddress.message();
+    format!("{cause}: {detail}")
 }
 
 fn names_dns(cause: &str) -> bool {

@@ -21,6 +21,7 @@ use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, UNAUTHENTICATED};
 use crate::error::{ClientError, Setback, SetbackReason};
 use crate::failed_attempts::{AttemptTime, FailedAttempts, is_timeout};
 use crate::hedging::InFlight;
+use crate::last_address::CheckedAddresses;
 use crate::nodes::{Candidate, NodeList, Rotation};
 use crate::request::{Effect, Request};
 use crate::response::{AttemptOutcome, ChangeStatus, SuccessResponse};
@@ -37,6 +38,7 @@ type CallResult = Result<SuccessResponse, ClientError>;
 struct Call<'a> {
     client: &'a Client,
     request: &'a Request,
+    checked: &'a CheckedAddresses,
     deadline: Instant,
     rotation: Rotation<'a>,
     in_flight: InFlight<'a, Finished<'a>>,
@@ -89,9 +91,11 @@ impl Client {
         }
         let known = shared.nodes.usable();
         self.prefer_answers_from_dns(&known);
+        let checked = CheckedAddresses::default();
         let mut call = Call {
             client: self,
             request: &request,
+            checked: &checked,
             deadline,
             rotation: shared.nodes.rotation(&known),
             in_flight: InFlight::new(self.deadline),
@@ -112,9 +116,11 @@ impl Client {
         } = self.shared();
         let is_confirmed =
             |node: &&NodeUrl| resolver.has_late_confirmation(node) && nodes.is_configured(node);
+        let first = nodes.preferred(known);
         if let Some(confirmed) = known.iter().find(is_confirmed) {
             nodes.prefer(confirmed);
-        } else if resolver.has_failed(nodes.preferred(known).host())
+        } else if resolver.has_failed(first.host())
+            && !nodes.is_configured(first)
             && let Some(resolving) = known.iter().find(|node| resolver.has_answer(node.host()))
         {
             nodes.prefer(resolving);
@@ -261,6 +267,7 @@ impl<'a> Call<'a> {
             AttemptTime::Enough
         };
         let request = self.request;
+        let checked = self.checked;
         let authorization = shared.credentials.authorization();
         let kind = self.in_flight.next_kind();
         let deadline = self.deadline;
@@ -277,7 +284,10 @@ impl<'a> Call<'a> {
             };
             let mut facts = ProblemFacts::default();
             let outcome = match client.check_node(&attempt).await {
-                Ok(()) => (client.send_to_own_cluster(&attempt, &failed, &mut facts)).await,
+                Ok(()) => {
+                    let sent = client.send_to_own_cluster(&attempt, &failed, checked, &mut facts);
+                    sent.await
+                }
                 Err(reason) => AttemptOutcome::NotApplied {
                     reason,
                     retry_after: None,

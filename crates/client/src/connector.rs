@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tower_service::Service;
 
 use crate::hedging::refresh_wait;
-use crate::resolver::Resolver;
+use crate::resolver::{Resolver, Source};
 
 /// The longest wait for a TCP connection, which excludes the DNS lookup and is divided among the
 /// host's addresses. After it the attempt fails, even if its budget allows more time.
@@ -25,6 +25,17 @@ use crate::resolver::Resolver;
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 type Connected = Result<TokioIo<TcpStream>, Box<dyn Error + Send + Sync>>;
+
+tokio::task_local! {
+    /// Set during a request that must not open a connection to a last address. hyper passes a
+    /// connector only the URL, but calls it in the request's task.
+    static NEEDS_ANSWER: ();
+}
+
+/// Runs a request that fails to connect if its host has only last addresses.
+pub(crate) async fn without_last_addresses<T>(request: impl Future<Output = T>) -> T {
+    NEEDS_ANSWER.scope((), request).await
+}
 
 /// The source of the addresses for a host name.
 #[derive(Debug, Clone)]
@@ -42,13 +53,16 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    async fn connect(self, uri: Uri) -> Connected {
+    async fn connect(self, uri: Uri, needs_answer: bool) -> Connected {
         let resolver = match &self.addresses {
             Addresses::Resolved(resolver) => resolver,
             Addresses::Fixed(address) => return self.connect_to(vec![*address], &uri).await,
         };
         let host = uri.host().unwrap_or_default();
         let resolved = resolver.resolve(host, refresh_wait(self.deadline)).await?;
+        if needs_answer && resolved.source() == Source::LastAddress {
+            return Err("the DNS lookup has not succeeded".into());
+        }
         // A last address may drop packets, so the connection does not wait for it any longer.
         let later = tokio::select! {
             biased;
@@ -77,7 +91,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        Box::pin(self.clone().connect(uri))
+        let needs_answer = NEEDS_ANSWER.try_with(|()| ()).is_ok();
+        Box::pin(self.clone().connect(uri, needs_answer))
     }
 }
 

@@ -22,6 +22,7 @@ mod fake;
 mod fence;
 mod grant;
 mod hedging;
+mod last_address;
 mod leases;
 mod majority_view;
 mod members;

@@ -14,9 +14,10 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempt::{Attempt, AttemptKind, Reply, UNAUTHENTICATED};
+use crate::attempt::{Attempt, AttemptKind, Reply, UNAUTHENTICATED, not_at_last_address};
 use crate::cluster_check::mismatch;
 use crate::hedging::refresh_wait;
+use crate::last_address::CheckedAddresses;
 use crate::request::{Effect, Request, STATUS_PATH};
 use crate::resolver::Source;
 use crate::response::AttemptOutcome;
@@ -135,13 +136,14 @@ impl Client {
         &self,
         attempt: &Attempt<'_>,
         failed: &[&NodeUrl],
+        checked: &CheckedAddresses,
         facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
         let earlier_refusal = self.shared().resolver.take_refusal(attempt.node);
-        let reply = self.send_attempt(attempt, facts).await;
         let Some(cluster) = attempt.cluster else {
-            return reply.outcome;
+            return self.send_attempt(attempt, facts).await.outcome;
         };
+        let reply = self.send_named(attempt, checked, facts).await;
         if !self.is_refusal(attempt, &reply).await {
             return reply.outcome;
         }
@@ -150,8 +152,7 @@ impl Client {
         let confirmed =
             resolver.confirm(attempt.node, earlier_refusal, refresh_wait(self.deadline));
         if reply.source == Source::LastAddress && !confirmed.await {
-            let cause = ConnectionFailure::NotAtLastAddress.message();
-            return failure(reply, format!("{cause}: it leads to another cluster"));
+            return failure(reply, not_at_last_address("it leads to another cluster"));
         }
         let search = Box::pin(self.search(cluster, attempt, failed));
         let Ok(Search::NotFound(Some(address))) = timeout_at(attempt.deadline, search).await else {
@@ -184,19 +185,13 @@ impl Client {
         if problem.code == ProblemCode::OtherCluster.name() {
             return true;
         }
-        // The remaining signs come from nodes before 0.10.0, and may also be real rejections.
-        if reply.source == Source::Answer {
+        // A node before 0.10.0 ignores the name, and may reject the token.
+        if reply.source == Source::Answer || problem.status != UNAUTHENTICATED {
             return false;
         }
-        let shared = self.shared();
-        if problem.status == UNAUTHENTICATED {
-            let rejected = attempt.authorization.as_ref();
-            return !shared.credentials.reload(rejected, attempt.deadline).await;
-        }
-        // A cluster never forgets a name.
-        let has_ids = |name| shared.fence.sequence_state(&name).highest.is_some();
-        problem.code == ProblemCode::UnknownSequence.name()
-            && attempt.request.sequence().is_some_and(has_ids)
+        let rejected = attempt.authorization.as_ref();
+        let credentials = &self.shared().credentials;
+        !credentials.reload(rejected, attempt.deadline).await
     }
 
     /// Searches for the client's cluster after the attempt's URL has refused. If it is not found,
