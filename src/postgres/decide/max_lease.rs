@@ -23,8 +23,22 @@ pub(super) fn for_ids(ids: u64) -> u64 {
     (ids / NARROW_DIVISOR).clamp(default + 1, LARGEST)
 }
 
-/// Returns whether `convert` has created the sequence.
-pub(super) fn is_from_convert(settings: &SharedSettings) -> bool {
+/// Returns whether `convert` has created the sequence, whose mark has reached `granted_id`.
+pub(super) fn is_from_convert(settings: &SharedSettings, granted_id: Option<u64>) -> bool {
+    has_given_value(settings) || (granted_id.is_some() && is_small_key_of_0_9_0(settings))
+}
+
+/// Release 0.9.0 gave a key with few ids the default. Unlike a plain import, it started the sequence
+/// above the stored ids. An import with a margin does that too, but leaves the mark below the start.
+fn is_small_key_of_0_9_0(settings: &SharedSettings) -> bool {
+    let default = u64::from(Settings::MAX_LEASE_DEFAULT.get());
+    let ids = settings.max_value / settings.increment;
+    settings.max_lease == default
+        && ids / NARROW_DIVISOR <= default
+        && settings.start > settings.increment
+}
+
+fn has_given_value(settings: &SharedSettings) -> bool {
     let for_maximum = |max_value: u64| for_ids(max_value / settings.increment);
     // A key keeps its value when it is widened.
     let given = [

@@ -151,6 +151,25 @@ fn sequences_of_each_release_are_recognized_by_their_max_lease() {
 }
 
 #[test]
+fn small_key_of_release_0_9_0_is_recognized_by_its_start() {
+    let cases = [
+        ("a plain import", SMALLINT, 1, 4_000, false),
+        ("an import with a margin", SMALLINT, 3_295, 3_294, false),
+        ("a larger key", 200_000_200, 3_295, 4_000, false),
+        ("0.9.0", SMALLINT, 3_295, 4_000, true),
+        ("0.9.0", 200_000_000, 3_295, 4_000, true),
+    ];
+    for (origin, max_value, start, mark, needs_join) in cases {
+        let mut model = newcomer(max_value, History::Prepared(mark), 5_000);
+        model.shared.as_mut().unwrap().0.start = start;
+
+        let fails = verdict(&model, &native()) == Verdict::Fails;
+
+        assert_eq!(fails, needs_join, "{origin}, up to {max_value}");
+    }
+}
+
+#[test]
 fn new_sequence_of_a_smallint_key_is_recognized() {
     let model = newcomer(SMALLINT, History::Foreign, 100);
 
