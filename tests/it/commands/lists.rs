@@ -36,12 +36,20 @@ async fn spreadsheet_is_imported_and_checked_against_a_psql_table() {
     let rehearsed = run("sequence import - --dry-run", sheet);
     let imported = run("sequence import -", sheet);
 
-    let names = "would create users\nwould create tags\n";
+    let names = "would create users with mark 7654321\nwould create tags with mark 12500\n";
     assert!(rehearsed.err.ends_with(names), "{}", rehearsed.err);
     assert_eq!(rehearsed.out, "2 created, 0 advanced, 0 unchanged\n");
     assert_eq!(imported.out, rehearsed.out);
     let warning = "standard input:4: warning: \"12.500\" could also be a decimal";
     assert!(imported.err.contains(warning), "{}", imported.err);
+    // The second entry of `tags` is in another chunk.
+    let unchanged = "users,1\n".repeat(1_500);
+    let list = format!("sequence,at_least\ntags,13000\n{unchanged}tags,12600\n");
+    let advance = run("sequence import - --dry-run", &list).err;
+    let change = "changed\nwould advance tags from 12500 to 13000\n";
+    assert!(advance.ends_with(change), "{advance}");
+    let repeat = run("sequence import - --dry-run", &table(12_500)).err;
+    assert_eq!(repeat, "dry run: nothing was changed\n");
     assert_eq!(run("sequence check -", &table(12_500)).exit, 0);
     assert_eq!(run("sequence check -", &table(12_501)).exit, 10);
     assert_eq!(run("lease users", "").out, "7654322 7654322\n");

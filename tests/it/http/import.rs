@@ -122,7 +122,8 @@ async fn large_import_succeeds_and_is_idempotent() {
     assert_eq!((dry.out.as_str(), first.out.as_str()), (output, output));
     let mut preview = "dry run: nothing was changed\n".to_owned();
     for number in 0..LARGE_IMPORT {
-        writeln!(preview, "would create {}", sequence_name(number)).unwrap();
+        let name = sequence_name(number);
+        writeln!(preview, "would create {name} with mark {}", mark(number)).unwrap();
     }
     assert_eq!(dry.err, preview);
     assert_eq!(first.err, "");

@@ -88,7 +88,7 @@ pub(super) struct Args {
     /// Continue with increment 1 if counters with one name have different remainders
     #[arg(long)]
     merge_shards: bool,
-    /// Show the result and the names that would be created, without changing anything
+    /// Show the result and the marks that would change, without changing anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -137,7 +137,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     ))??;
     if run == Run::Dry {
         output.note(DRY_RUN_NOTE);
-        list_new_names(&results, output);
+        list_changes(&results, output);
     }
     if status == ChangeStatus::Uncertain {
         output.note(
@@ -267,17 +267,36 @@ fn warn_of_lower_bounds(marks: &[Mark], existing: &Existing, output: &Output) {
     }
 }
 
-/// Lists the names that a dry run would create, so that a row such as `Total` stands out. They go
+/// Lists the changes of a dry run, so that a wrong mark or a row such as `Total` stands out. They go
 /// to standard error, because scripts parse the summary. JSON output already has them.
-fn list_new_names(results: &[ImportedBody], output: &Output) {
+fn list_changes(results: &[ImportedBody], output: &Output) {
     if output.format() == Format::Json {
         return;
     }
-    let mut listed = BTreeSet::new();
-    for imported in results {
-        if imported.result == ImportResult::Created && listed.insert(&imported.sequence) {
-            output.note(format_args!("would create {}", imported.sequence));
+    // A dry run applies no chunk, so a later entry of a name can report a lower mark.
+    let changes = Vec::from_iter(results.iter().filter(|imported| imported.changed));
+    let mut marks = BTreeMap::new();
+    for imported in &changes {
+        let mark = marks.entry(&imported.sequence).or_default();
+        *mark = imported.high.map(value).max(*mark);
+    }
+    for first in changes {
+        if let Some(mark) = marks.remove(&first.sequence) {
+            output.note(describe_change(first, mark));
         }
+    }
+}
+
+/// Describes the change of a sequence, given the result of its first entry and its final mark.
+fn describe_change(first: &ImportedBody, mark: Option<u64>) -> String {
+    let name = &first.sequence;
+    match (mark, first.previous) {
+        (None, _) => format!("would create {name}"),
+        (Some(mark), _) if first.result == ImportResult::Created => {
+            format!("would create {name} with mark {mark}")
+        }
+        (Some(mark), None) => format!("would advance {name} to {mark}"),
+        (Some(mark), Some(previous)) => format!("would advance {name} from {previous} to {mark}"),
     }
 }
 

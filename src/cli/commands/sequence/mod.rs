@@ -298,7 +298,8 @@ fn note_overlapping_blocks<'a>(names: impl IntoIterator<Item = &'a SequenceName>
     }
     output.note(format_args!(
         "note: a client that uses the ids below each value as a block, as Hibernate does, can \
-         repeat stored ids of {}; see docs/guide/protocols.md#blocks-in-sql",
+         repeat stored ids of {}, unless the mark includes one more block; see \
+         docs/guide/protocols.md#blocks-in-sql",
         list_names(&names)
     ));
 }
