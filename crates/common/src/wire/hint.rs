@@ -80,8 +80,6 @@ hints! {
             " lists the members";
         CHECK_LEADER = "check the current leader with "
             ["GET /v1/cluster" => "`highwater cluster status`"];
-        LEADER_UNCHANGED = "the leader is unchanged; retry when "
-            ["GET /v1/cluster" => "`highwater cluster status`"] " shows another healthy voter";
         WAIT_FOR_VOTER = "retry when " ["GET /v1/cluster" => "`highwater cluster status`"]
             " shows another healthy voter";
         WAIT_FOR_CATCH_UP = "retry when the node is available; "
@@ -196,6 +194,9 @@ const REWORDED: &[(&str, &str)] = &[
     ("retry after a pause; lease larger ranges to send fewer requests", RETRY_LATER),
     ("retry when the node has caught up; GET /v1/cluster shows its lag", WAIT_FOR_CATCH_UP),
     ("start or replace the unreachable voters first; GET /v1/cluster shows them", START_VOTERS),
+    // Up to release 0.9.0.
+    ("the leader is unchanged; retry when GET /v1/cluster shows another healthy voter",
+        WAIT_FOR_VOTER),
 ];
 
 /// Returns the command line's wording of a node's hint, or the hint itself if it has no other. The
@@ -290,7 +291,6 @@ mod tests {
             (LIST_VOTERS, "GET /v1/cluster"),
             (LIST_MEMBERS, "GET /v1/cluster/members"),
             (CHECK_LEADER, "GET /v1/cluster"),
-            (LEADER_UNCHANGED, "GET /v1/cluster"),
             (WAIT_FOR_VOTER, "GET /v1/cluster"),
             (WAIT_FOR_CATCH_UP, "GET /v1/cluster"),
             (START_VOTERS, "GET /v1/cluster"),

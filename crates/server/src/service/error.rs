@@ -334,7 +334,7 @@ fn leader_transfer_kind(error: &LeaderTransferError) -> Kind {
             kind(ProblemCode::UnknownVoter, hint::LIST_VOTERS)
         }
         LeaderTransferError::Refused(LeaderTransferRefusal::NoEligibleVoter { .. }) => {
-            kind(ProblemCode::NoSuccessor, hint::LEADER_UNCHANGED)
+            kind(ProblemCode::NoSuccessor, hint::WAIT_FOR_VOTER)
         }
         LeaderTransferError::Unknown { .. } => kind(ProblemCode::TimedOut, hint::CHECK_LEADER),
     }
