@@ -77,8 +77,8 @@ fn add_raft_gauges(
     let count = |read: fn(&Progress) -> u64| progress.map(|progress| float(read(progress)));
     gauges.add(
         "ready",
-        "1 if this node is a leader with a quorum or recently heard from the leader, and stalled \
-         disks do not block the quorum, otherwise 0",
+        "1 if this node is a leader with a quorum or a follower that hears from the leader and can \
+         connect to it, and commits are not stalled, otherwise 0",
         consensus.map(|consensus| consensus.monitor.has_working_leader()),
     );
     gauges.add(
