@@ -3,11 +3,9 @@
 
 use std::time::Duration;
 
-use highwater::chaos::{
-    ClusterSize, DiskAction, DiskFault, FaultyDisk, FlowFault, LocalCluster, Program,
-    compile_faults,
-};
+use highwater::chaos::{ClusterSize, DiskAction, DiskFault, FaultyDisk, FlowFault, LocalCluster};
 
+use crate::faulty_disks::with_faulty_disks;
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::wait::wait_until;
 use crate::test_cluster::TestCluster;
@@ -26,17 +24,7 @@ const WARNING: &str = "latency is close to --election-timeout-ms";
 /// Starts three nodes with this round trip between them. Returns the control of their disks too.
 async fn start(round_trip: Duration) -> (TestCluster, FaultyDisk) {
     let directory = tempfile::tempdir().unwrap();
-    let disks = FaultyDisk::new(directory.path().join("fault"));
-    let (variable, control) = disks.variable();
-    let library = compile_faults(directory.path()).unwrap();
-    let program = Program {
-        path: "/usr/bin/env".into(),
-        arguments: vec![
-            format!("LD_PRELOAD={}", library.display()).into(),
-            format!("{}={}", variable.display(), control.display()).into(),
-            env!("CARGO_BIN_EXE_highwater").into(),
-        ],
-    };
+    let (program, disks) = with_faulty_disks(directory.path());
     let cluster = LocalCluster::create_with_network(directory.path(), ClusterSize::Three, program);
     let cluster = cluster.await.unwrap();
     cluster

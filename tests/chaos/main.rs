@@ -11,6 +11,8 @@ mod demo_screen;
 #[cfg(test)]
 mod failover;
 #[cfg(test)]
+mod faulty_disks;
+#[cfg(test)]
 mod firewall;
 #[cfg(test)]
 mod handles;

@@ -5,11 +5,12 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use highwater::chaos::{ClusterSize, Connection, FlowFault};
+use highwater::chaos::{ClusterSize, Connection, DiskAction, DiskFault, FaultyDisk, FlowFault};
 use highwater::wire::MemberBody;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use crate::faulty_disks::with_faulty_disks;
 use crate::lease_load::{self, LeaseLoad};
 use crate::support::recorded_load::RecordedLoad;
 use crate::support::settings::{program, setting};
@@ -226,6 +227,7 @@ impl Phase {
         self,
         fixture: &mut TestCluster,
         watched: &RecordedLoad,
+        disks: &FaultyDisk,
         percent: u64,
     ) -> bool {
         let leader = fixture.leader().await;
@@ -255,9 +257,18 @@ impl Phase {
                 files.whole() == before
             }
             Self::Installed => {
-                files.wait_until_arrived(percent).await;
-                files.wait_until(|files| files.whole() != before).await;
+                files.wait_until_arrived(0).await;
+                // The node syncs the file, renames it, and then hangs while it syncs the directory.
+                let hang = DiskFault {
+                    call: "fsync",
+                    path: &format!("/node-{behind}/snapshots"),
+                    nth: 2,
+                    action: DiskAction::Hang,
+                };
+                disks.plant(hang).unwrap();
+                files.wait_until(|_| disks.is_hit()).await;
                 fixture.cluster.kill(&[behind]).await.unwrap();
+                disks.lift().unwrap();
                 // The previous snapshot is deleted only after the new one takes effect.
                 files.whole().len() == 2
             }
@@ -298,7 +309,10 @@ async fn fall_behind(fixture: &mut TestCluster, watched: &RecordedLoad, node: u6
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-faults"]
 async fn nodes_converge_after_kills_in_each_snapshot_phase() {
-    let mut fixture = cluster_with_sequences(1_000).await;
+    let directory = tempfile::tempdir().unwrap();
+    let (program, disks) = with_faulty_disks(directory.path());
+    let mut fixture = TestCluster::with_network_and(ClusterSize::Three, program, &SETTINGS).await;
+    create_sequences(&fixture.url(1), 1_000).await;
     let watched = RecordedLoad::at_each(&fixture, 1);
     for round in 0..setting("SNAPSHOT_KILLS").unwrap_or(4) {
         let phase = Phase::ALL[round % Phase::ALL.len()];
@@ -306,7 +320,9 @@ async fn nodes_converge_after_kills_in_each_snapshot_phase() {
         let percent = u64::try_from(round * 37 % 100).unwrap();
         let mut tries = 0;
         loop {
-            let hit = phase.kill_node(&mut fixture, &watched, percent).await;
+            let hit = phase
+                .kill_node(&mut fixture, &watched, &disks, percent)
+                .await;
             fixture.network().heal();
             fixture.restart().await;
             tries += 1;
