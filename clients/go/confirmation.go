@@ -75,7 +75,8 @@ func (r *resolver) firstNode(usable, configured []string) string {
 			return node
 		}
 	}
-	if record := r.hosts[hostOf(usable[0])]; record == nil || !record.hasFailed.Load() {
+	record := r.hosts[hostOf(usable[0])]
+	if record == nil || !record.hasFailed.Load() || contains(configured, usable[0]) {
 		return usable[0]
 	}
 	// The operator may have deleted the old cluster's names.

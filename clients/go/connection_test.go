@@ -62,6 +62,7 @@ func (n *namedServer) answerOnce(addresses ...net.IPAddr) {
 func (n *namedServer) attempt(r request) (response, *failure) {
 	ctx, cancel := context.WithTimeout(background, patience)
 	defer cancel()
+	r.passed = new(passedAddresses)
 	return n.client.caller.sender.attempt(ctx, n.client.caller.topology.nodes.configured[0], r, nil)
 }
 

@@ -21,8 +21,8 @@ const otherClusterHint = "check that this URL and its DNS records lead only to t
 // has the nodes at which an attempt of the same call counts as failed.
 func (s sender) sendNamed(ctx context.Context, node string, r request, failedNodes []string) (response, *failure) {
 	refusedSince := s.resolver.takeRefusal(node)
-	received, failed := s.send(ctx, node, r)
-	if !s.isRefusal(r, received, failed) {
+	received, failed := s.sendWithAddressCheck(ctx, node, r)
+	if !isRefusal(r, received, failed) {
 		return received, failed
 	}
 	s.transport.leave(node, received.address)
@@ -54,7 +54,7 @@ func (s sender) sendCheck(ctx context.Context, node string, r request) (response
 	refusedSince := s.resolver.takeRefusal(node)
 	isConfirmed := s.resolver.hasAnswerSince(node, refusedSince)
 	received, failed := s.send(ctx, node, r)
-	if isConfirmed || !received.isFromLastAddress() || !s.isRefusal(r, received, failed) {
+	if isConfirmed || !received.isFromLastAddress() || !isRefusal(r, received, failed) {
 		return received, failed
 	}
 	s.transport.leave(node, received.address)
@@ -64,7 +64,7 @@ func (s sender) sendCheck(ctx context.Context, node string, r request) (response
 }
 
 // isRefusal reports whether a response shows that the node is not in the cluster that the request named.
-func (s sender) isRefusal(r request, received response, failed *failure) bool {
+func isRefusal(r request, received response, failed *failure) bool {
 	if r.cluster == "" {
 		return false
 	}
@@ -75,14 +75,7 @@ func (s sender) isRefusal(r request, received response, failed *failure) bool {
 		return true
 	}
 	// A node before 0.10.0 ignores the name. A new token has made its rejection retryable.
-	if !received.isFromLastAddress() || failed.kind != rejected {
-		return false
-	}
-	if failed.code() == "unknown_sequence" {
-		_, past := s.fence.snapshot(r.sequence)
-		return past.highest.isSet
-	}
-	return failed.code() == "unauthenticated"
+	return received.isFromLastAddress() && failed.kind == rejected && failed.code() == "unauthenticated"
 }
 
 // isFromOtherCluster reports whether a success is a grant or a status of a cluster other than the client's.

@@ -60,9 +60,6 @@ func TestClusterStillRunsOnlyWithAQuorumOrBehindAProxyThatHasNotFailed(t *testin
 }
 
 func TestOlderNodesRejectionIsARefusalOnlyAtALastAddress(t *testing.T) {
-	_, client, _ := fakePhotos(t, Config{})
-	must(client.Lease(background, "photos", 1))
-	unused := request{method: http.MethodPost, sequence: "albums"}
 	read := request{method: http.MethodGet, path: sequencePath("photos"), sequence: "photos"}
 	for _, test := range []struct {
 		request                  request
@@ -78,17 +75,16 @@ func TestOlderNodesRejectionIsARefusalOnlyAtALastAddress(t *testing.T) {
 		{read, 200, `{"cluster":"b","epoch":2}`, false, false},
 		{leaseRequest, 409, problemBody("cluster_mismatch", false), false, false},
 		{leaseRequest, 401, problemBody("unauthenticated", false), false, true},
-		{leaseRequest, 404, problemBody("unknown_sequence", false), false, true},
-		{unused, 404, problemBody("unknown_sequence", false), false, false},
+		{leaseRequest, 404, problemBody("unknown_sequence", false), false, false},
 	} {
 		test.request.cluster = "a"
-		isRefusal := func(lookupErr error) bool {
+		refuses := func(lookupErr error) bool {
 			received := response{status: test.status, body: []byte(test.body), lookupErr: lookupErr}
 			var failed *failure
 			received.cluster, failed = classify("", received)
-			return client.caller.sender.isRefusal(test.request, received, failed)
+			return isRefusal(test.request, received, failed)
 		}
-		if isRefusal(nil) != test.isRefusal || isRefusal(errNoSuchHost) != test.atLastAddress {
+		if refuses(nil) != test.isRefusal || refuses(errNoSuchHost) != test.atLastAddress {
 			t.Errorf("wrong result for %s to %q", test.body, test.request.path)
 		}
 	}

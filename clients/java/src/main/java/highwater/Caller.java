@@ -7,6 +7,9 @@ import highwater.Dispatcher.Phase;
 import highwater.Dispatcher.Result;
 import highwater.HighwaterException.Closed;
 import highwater.HighwaterException.Unavailable;
+import java.net.InetSocketAddress;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
@@ -113,7 +116,8 @@ final class Caller {
         try {
             if (!admitted.isAbandoned() && call.until - now() > Timing.ATTEMPT_TIME_MIN) {
                 var schedule = new Schedule(resolver.orderForCall(nodes.usable()), timing, call.until);
-                Function<Attempt, Reply> transmit = attempt -> otherCluster.send(call.request, attempt);
+                Set<InetSocketAddress> passed = ConcurrentHashMap.newKeySet();
+                Function<Attempt, Reply> transmit = attempt -> otherCluster.send(call.request, attempt, passed);
                 new Dispatcher(transmit, sender::isClosed, schedule, limiter, admitted).run();
             }
         } finally {

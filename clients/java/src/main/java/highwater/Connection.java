@@ -71,6 +71,11 @@ final class Connection {
         return choice.isOutdated(address);
     }
 
+    /** Returns whether the connection is at a last address that no later answer has confirmed. */
+    boolean isAtLastAddress() {
+        return choice.isLast(address);
+    }
+
     /** Replaces the timer that closes the connection. */
     void closeAfter(long delay) {
         timer.complete(null);
@@ -129,8 +134,7 @@ final class Connection {
                 if (line.startsWith("HTTP/1.0") || "close".equalsIgnoreCase(fields.get("connection"))) {
                     close();
                 }
-                return new Transport.Response(status, fields, text,
-                        new Transport.Source(address, choice.isLast(address)));
+                return new Transport.Response(status, fields, text, new Transport.Source(address, isAtLastAddress()));
             }
         }
     }

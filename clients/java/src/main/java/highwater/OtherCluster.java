@@ -3,7 +3,10 @@ package highwater;
 import highwater.Sender.Request;
 import java.io.IOException;
 import java.io.InterruptedIOException;
+import java.net.InetSocketAddress;
+import java.util.HashSet;
 import java.util.List;
+import java.util.Set;
 
 /**
  * Names the client's cluster in each attempt, and decides what follows if an address leads to another cluster.
@@ -29,11 +32,19 @@ final class OtherCluster {
         this.timing = timing;
     }
 
-    /** Sends one attempt of a call. All steps after a refusal run on this thread, so hedging continues meanwhile. */
+    /** Sends a request that has only one attempt. */
     Reply send(Request request, Attempt attempt) {
+        return send(request, attempt, new HashSet<>());
+    }
+
+    /**
+     * Sends one attempt of a call. All steps after a refusal run on this thread, so hedging continues meanwhile. The
+     * call's attempts share {@code passed}, which has the addresses that have passed the {@link AddressCheck}.
+     */
+    Reply send(Request request, Attempt attempt, Set<InetSocketAddress> passed) {
         String cluster = fence.cluster();
         long mark = resolver.takeMark(attempt.node);
-        Reply reply = sender.send(request, attempt, cluster);
+        Reply reply = new AddressCheck(sender, attempt, cluster, passed).send(request);
         if (cluster == null || !isRefusal(request, reply, cluster)) {
             return reply;
         }
@@ -74,7 +85,7 @@ final class OtherCluster {
         return Reply.notSent(node + " belongs to another cluster", Resolver.LAST_ADDRESS_HINT, null);
     }
 
-    private boolean isRefusal(Request request, Reply reply, String cluster) {
+    private static boolean isRefusal(Request request, Reply reply, String cluster) {
         if (reply.kind() == Reply.Kind.SUCCESS) {
             // An agent and a node before 0.10.0 ignore the name.
             return (request.isLease() || request == Request.CLUSTER) && reply.reportsOtherThan(cluster);
@@ -83,11 +94,7 @@ final class OtherCluster {
             return true;
         }
         // If the token file has a new token, the reply is not a rejection.
-        if (reply.kind() != Reply.Kind.REJECTED || !reply.isFromLastAddress()) {
-            return false;
-        }
-        return reply.isUnauthenticated()
-                || reply.hasCode("unknown_sequence") && fence.history(request.sequence()) != Fence.History.NONE;
+        return reply.kind() == Reply.Kind.REJECTED && reply.isFromLastAddress() && reply.isUnauthenticated();
     }
 
     /** Returns the result of an attempt that a confirmed URL has refused. */

@@ -133,7 +133,7 @@ final class Resolver {
         }
         Node first = usable.get(0);
         HostName name = names.get(first.host());
-        if (name == null || !name.hasFailed()) {
+        if (name == null || !name.hasFailed() || nodes.configured.contains(first)) {
             return first;
         }
         // The operator may have deleted the old cluster's names.

@@ -51,6 +51,8 @@ class ResolverTest extends Support {
     private volatile Resolver.Dns dns = answering(FIRST);
     /** The response of the first server, or null for its address. */
     private volatile Response override;
+    /** Replaces that response for the status request, unless it is null. */
+    private volatile Response statusOverride;
     private volatile boolean keepsAlive;
     private int port;
     private Node node;
@@ -76,6 +78,9 @@ class ResolverTest extends Support {
             connections.add(exchange.getRemoteAddress().getPort());
             var own = new Response(200, Map.of(), "{\"sequence\":\"read\",\"address\":\"" + address + "\"}");
             Response response = override != null && address.equals(FIRST) ? override : own;
+            if (statusOverride != null && exchange.getRequestURI().getPath().equals(Sender.Request.CLUSTER.path())) {
+                response = statusOverride;
+            }
             byte[] body = response.body().getBytes(UTF_8);
             response.headers().forEach(exchange.getResponseHeaders()::add);
             if (!keepsAlive) {
@@ -303,20 +308,39 @@ class ResolverTest extends Support {
     @Test
     void rejectionAtLastAddressIsRefusalOnlyIfItSuggestsAnotherCluster() {
         beginOutage(PATIENT, FAILING);
-        fence.accept(new Grant("photos", 1, 1, 1, "own", 1, 1, 1, false), Fence.NO_ID);
-        var known = new Sender.Request("GET", "/v1/sequences/photos?consistency=local", "", null);
-        var unknown = new Sender.Request("GET", "/v1/sequences/videos", "", null);
 
         override = rejection("unknown_sequence");
-        assertBlamesDns("another cluster", otherCluster().send(known, attempt(node)));
-        assertEquals(Reply.Kind.REJECTED, otherCluster().send(unknown, attempt(node)).kind());
+        statusOverride = member("other");
+        assertBlamesDns("another cluster", otherCluster().send(READ, attempt(node)));
+        statusOverride = member("own");
+        assertEquals(Reply.Kind.REJECTED, otherCluster().send(READ, attempt(node)).kind());
         override = rejection("unauthenticated");
-        assertBlamesDns("another cluster", otherCluster().send(unknown, attempt(node)));
+        assertBlamesDns("another cluster", otherCluster().send(READ, attempt(node)));
 
         dns = answering(FIRST);
         connections.clear();
-        assertEquals(Reply.Kind.REJECTED, otherCluster().send(known, attempt(node)).kind());
+        assertEquals(Reply.Kind.REJECTED, otherCluster().send(READ, attempt(node)).kind());
         assertEquals(1, connections.size());
+    }
+
+    @Test
+    void changeReachesLastAddressUnlessItsStatusShowsAnotherCluster() {
+        keepsAlive = true;
+        beginOutage(PATIENT, FAILING);
+        var create = new Sender.Request("PUT", "/v1/sequences/photos", "{}", null);
+
+        for (Response status : List.of(member("other"), rejection("other_cluster"), rejection("unauthenticated"))) {
+            statusOverride = status;
+            connections.clear();
+            assertBlamesDns("another cluster", otherCluster().send(create, attempt(node)));
+            assertEquals(1, connections.size());
+        }
+        for (Response status : List.of(member("own"), rejection("quota"), new Response(502, Map.of(), "Bad Gateway"))) {
+            statusOverride = status;
+            connections.clear();
+            assertReaches(FIRST, otherCluster().send(create, attempt(node)));
+            assertEquals(List.of(connections.get(0), connections.get(0)), connections);
+        }
     }
 
     @Test
