@@ -67,6 +67,7 @@ class Addresses:
         for each in (network, self.foreign):
             each.old_nodes = scenario.old_nodes
             each.leases_only = scenario.leases_only
+            each.keeps_connections = "connections" in scenario.token
             each.tls = tls
         self.proxies = list(network.proxies)
         self.listeners: dict[tuple[str, int], ExitStack] = {}

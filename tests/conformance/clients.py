@@ -76,17 +76,17 @@ def rust(_directory):
     return ["env", "HIGHWATER_TEST_IS_DRIVER=1", binary, "--exact", test, "--nocapture", "--quiet"]
 
 
-CAPABILITIES = {"fork", "atomic_batches", "changes", "fenced_without_grant", "unsigned_ids", "variables"}
+CAPABILITIES = {"fork", "atomic_batches", "any_change", "changes", "fenced_without_grant", "unsigned_ids", "variables"}
 AGENT_OUTAGE = OutageWords("the reserve of {name} covers", "the refill of {name} works again")
 NODE_OUTAGE = OutageWords("cannot refill sequence {name}; its reserve has", "refills of sequence {name} succeed again")
 CLIENTS = {
-    "rust": Client(rust, {"fork", "changes", "unsigned_ids"}),
+    "rust": Client(rust, {"fork", "any_change", "changes", "unsigned_ids"}),
     "agent": Client(python("agent.py"), {"unsigned_ids", "variables"}, AGENT_OUTAGE),
     "python_blocking": Client(python("python_blocking.py"), CAPABILITIES),
     "python_asyncio": Client(python("python_asyncio.py"), CAPABILITIES),
     "node": Client(node, CAPABILITIES - {"fork"}, NODE_OUTAGE),
     "go": Client(go, CAPABILITIES - {"fork", "changes"}),
-    "java": Client(java, {"atomic_batches", "fenced_without_grant", "variables"}),
+    "java": Client(java, {"atomic_batches", "any_change", "fenced_without_grant", "variables"}),
 }
 
 

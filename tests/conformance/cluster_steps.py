@@ -114,6 +114,10 @@ class ClusterSteps:
             self.run.do_heal()
         return bool(self.addresses.foreign.routes)
 
+    def do_changed_nothing(self) -> None:
+        routes = self.addresses.foreign.routes
+        assert set(routes) <= {"cluster", "livez"}, f"the other cluster has received {dict(routes)}"
+
     def do_spent_nothing(self) -> None:
         foreign = self.addresses.foreign
         wait_until(self.has_met_other)

@@ -7,7 +7,7 @@ import ssl
 import threading
 import time
 from collections import Counter, defaultdict
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler
 from typing import NamedTuple, Optional
@@ -84,6 +84,7 @@ class Network:
         self.advertised: dict[str, str] = {}  # replacements for the nodes' addresses in the cluster's status
         self.old_nodes = False  # whether the proxies remove the header that a node before 0.10.0 ignores
         self.leases_only = False  # whether the proxies respond to other requests with 404
+        self.keeps_connections = False  # whether a connection to a node stays open as long as the client's
         self.tls: ssl.SSLContext | None = None
         self.routes: Counter[str] = Counter()  # the last path segment of each request
         self.leases = []  # the key of each request, whether or not it was forwarded
@@ -242,6 +243,22 @@ class Handler(BaseHTTPRequestHandler):
         with network.lock:
             network.accepted += 1
             self.number = network.accepted
+        self.node: http.client.HTTPConnection | None = None
+
+    def finish(self):
+        if self.node:
+            self.node.close()
+        super().finish()
+
+    def query_node(self, request: bytes) -> tuple[http.client.HTTPResponse, bytes]:
+        node = self.node = self.node or http.client.HTTPConnection(self.server.next_target())
+        node.request(self.command, self.path.removeprefix(PREFIX), request or None, dict(self.headers))
+        response = node.getresponse()
+        body = response.read()
+        if not self.server.network.keeps_connections:
+            node.close()
+            self.node = None
+        return response, body
 
     def forward(self):
         proxy = self.server
@@ -279,10 +296,7 @@ class Handler(BaseHTTPRequestHandler):
                 network.record_hang(self.connection, self.path)
                 fault.healed.wait()
             raise ConnectionAbortedError
-        with closing(http.client.HTTPConnection(proxy.next_target())) as node:
-            node.request(self.command, self.path.removeprefix(PREFIX), request or None, dict(self.headers))
-            response = node.getresponse()
-            body = response.read()
+        response, body = self.query_node(request)
         if route == "cluster":
             for address, replacement in network.advertised.items():
                 body = body.replace(address.encode(), replacement.encode())

@@ -117,11 +117,11 @@ def load_scenarios(capabilities):
                 yield Scenario(file.stem, name, **variant)
 
 
-def passes(scenario, cluster, command, outage_words):
+def passes(scenario, cluster, command, client):
     """Runs the scenario and prints its result."""
     started = time.monotonic()
     with Case() as case:
-        run = Run(case, scenario, cluster, command, outage_words)
+        run = Run(case, scenario, cluster, command, client)
         place = "the start"
         try:
             for number, step in enumerate(scenario.steps, 1):
@@ -160,7 +160,7 @@ def main():
                 print(f"n/a  {scenario} runs only with {scenario.only}")
             else:
                 cluster = shared_cluster(scenario.nodes, *scenario.serve)
-                results.append(passes(scenario, cluster, command, client.outage_words))
+                results.append(passes(scenario, cluster, command, client))
     print(f"{arguments.client}: {sum(results)} of {len(results)} scenarios passed")
     return 0 if all(results) else 1
 

@@ -47,12 +47,12 @@ def error_name(reply):
 class Run:
     """A scenario's own sequence, token, proxies and driver, on a cluster that it shares."""
 
-    def __init__(self, case, scenario, cluster, command, outage_words, owner=None):
+    def __init__(self, case, scenario, cluster, command, client, owner=None):
         """Uses the sequence and token of `owner`, if that is given."""
         self.case = case
         self.scenario = scenario
         self.command = command
-        self.outage_words = outage_words
+        self.client = client
         self.name = owner.name if owner else f"{scenario.name}{scenario.variant_number or ''}"
         self.directory = case.directory()
         self.cluster = cluster
@@ -75,8 +75,7 @@ class Run:
         self.ledger = Ledger(self.network.delivered)
         self.calls = []
         self.workers = [
-            Run(case, each, cluster, command, outage_words, self if each.shares_sequence else None)
-            for each in scenario.workers
+            Run(case, each, cluster, command, client, self if each.shares_sequence else None) for each in scenario.workers
         ]
 
     def create_token(self):
@@ -299,9 +298,9 @@ class Run:
         assert leased <= times_used_max * used, f"the handle leased {leased} ids, and returned {used}"
 
     def do_logged_outage(self, event):
-        if not self.outage_words:
+        if not self.client.outage_words:
             return
-        start, end = (re.escape(words.format(name=self.name)) for words in self.outage_words)
+        start, end = (re.escape(words.format(name=self.name)) for words in self.client.outage_words)
 
         def events():
             return [found.lastgroup for found in re.finditer(f"(?P<start>{start})|(?P<end>{end})", self.read_log())]
@@ -354,6 +353,15 @@ class Run:
 
     def do_retire(self):
         self.expect(lambda: self.driver.call("retire"))
+
+    def do_change(self) -> None:
+        if "changes" in self.client.capabilities:
+            self.do_retire()
+            assert json.loads(self.cli("sequence", "show", self.name, "--json"))["retired"], "the sequence is active"
+        else:
+            name = f"{self.name}_"
+            self.expect(lambda: self.driver.call("create", sequence=name))
+            self.cli("sequence", "show", name)
 
     def do_discard(self):
         self.accepted_at_discard = self.network.accepted

@@ -22,7 +22,7 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
-/** The driver of the Java client. It cannot change a sequence, so changes use the CLI and then {@code discard}. */
+/** The driver of the Java client. To advance or retire a sequence, it uses the CLI and then {@code discard}. */
 public final class Driver {
     private final Map<String, Sequence> others = new HashMap<>();
     private String openRequest;
@@ -50,6 +50,7 @@ public final class Driver {
     private String serve(String request) throws Exception {
         switch (field(request, "op")) {
             case "open" -> open(request);
+            case "create" -> client.createSequence(field(request, "sequence"));
             case "advance" -> {
                 return "\"changed\":" + field(change("advance", handle.name(), field(request, "to")), "changed");
             }

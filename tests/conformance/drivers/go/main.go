@@ -1,5 +1,5 @@
-// The driver of the Go client. The client cannot change a sequence, so changes use the CLI and
-// then Discard.
+// The driver of the Go client. The client cannot advance or retire a sequence, so those changes
+// use the CLI and then Discard.
 package main
 
 import (
@@ -160,6 +160,8 @@ func (d *driver) handle(r request) (reply, error) {
 		return d.next(r)
 	case "lease":
 		return d.lease(r)
+	case "create":
+		return reply{}, d.client.CreateSequence(context.Background(), r.Sequence)
 	case "advance":
 		return d.advance(r)
 	case "retire":
