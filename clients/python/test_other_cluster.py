@@ -1,6 +1,7 @@
 """The steps after a refusal by another cluster, as far as the conformance scenarios cannot show them."""
 
 import unittest
+from collections import deque
 from email.message import Message
 from unittest import mock
 
@@ -17,6 +18,8 @@ from test_host import NODE, STATUS, NameCase, finish
 OWN = "a" * 32
 OTHER = "b" * 32
 LEASE = Request("POST", "/v1/sequences/photos/leases", {"count": 1}, "key")
+PHOTOS = "/v1/sequences/photos"
+QUOTA = Reply(429, {"code": "quota", "outcome": "not_applied", "retryable": True})
 REFUSAL = problem(409, "other_cluster")
 RUNNING = Reply(200, {"cluster": OWN, "epoch": 1, "members": [{"id": 1, "reachable": True}]})
 
@@ -147,7 +150,7 @@ class Refusals(ClusterCase):
             self.addresses["a.invalid"] = [self.server.server.server_address]
             client = self.connect(module=module, cluster_id=OWN)
             first = finish(client.sequence("photos").next_id())
-            for path in ("/v1/sequences/photos", STATUS):
+            for path in (PHOTOS, STATUS):
                 self.server.other_faults[path].append(say(REFUSAL))
 
             with self.assertRaisesRegex(highwater.Fenced, f"pinned to the cluster {OWN}.*#fenced-refills"):
@@ -239,21 +242,76 @@ class Confirmation(ClusterCase):
 
 class AtLastAddress(ClusterCase):
     def test_errors_of_an_older_node_are_refusals_only_there(self):
-        unused = LEASE._replace(path="/v1/sequences/unused/leases")
-        for fault, request, reply, is_refusal in (
-            (self.deny, LEASE, problem(401, "unauthenticated"), True),
-            (self.deny, LEASE, problem(404, "unknown_sequence"), True),
-            (self.deny, unused, problem(404, "unknown_sequence"), False),
-            (self.deny, LEASE, problem(409, "cluster_mismatch"), False),
-            (lambda: None, LEASE, problem(401, "unauthenticated"), False),
+        for fault, reply, is_refusal in (
+            (self.deny, problem(401, "unauthenticated"), True),
+            (self.deny, problem(404, "unknown_sequence"), False),
+            (self.deny, problem(409, "cluster_mismatch"), False),
+            (lambda: None, problem(401, "unauthenticated"), False),
         ):
-            with self.subTest(request=request, reply=reply), mock.patch.object(highwater, "FIRST_SHARE", PATIENCE):
+            with self.subTest(reply=reply), mock.patch.object(highwater, "FIRST_SHARE", PATIENCE):
                 client = self.used_client(fault)
                 self.server.faults.append(say(reply))
                 self.server.other_faults[STATUS].append(say(RUNNING))
 
-                self.assertEqual(self.attempt(client, request=request).final, not is_refusal)
+                self.assertEqual(self.attempt(client).final, not is_refusal)
                 self.server.other_faults[STATUS].clear()
+
+    @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
+    def test_address_passes_unless_its_status_request_is_refused_or_gets_no_response(self):
+        for finding, fault, passes in (
+            ("the client's cluster", say(RUNNING), True),
+            ("a quota", say(QUOTA), True),
+            ("a starting node", say(problem(503, "starting")), True),
+            ("a proxy's error", say(Reply(502, {})), True),
+            ("a missing route", say(Reply(404, {})), True),
+            ("an empty success", say(Reply(200, {})), True),
+            ("another service's JSON", say(Reply(200, {"status": "up"})), True),
+            ("another cluster", say(Reply(200, {"cluster": OTHER, "epoch": 2})), False),
+            ("a refusal", say(REFUSAL), False),
+            ("a rejected token", say(problem(401, "unauthenticated")), False),
+            ("no response", lambda handler, _: setattr(handler, "close_connection", True), False),
+        ):
+            for method in ("GET", "DELETE"):
+                with self.subTest(finding=finding, method=method):
+                    client = self.used_client(self.deny)
+                    client.close()
+                    self.server.other_faults[STATUS].append(fault)
+                    unsent = self.server.other_faults[PHOTOS] = deque([say(problem(404, "unknown_sequence"))])
+
+                    failure = self.attempt(client, request=Request(method, PHOTOS))
+
+                    self.assertEqual((failure.final, failure.unknown), (passes, False))
+                    self.assertEqual(bool(unsent), method == "DELETE" and not passes)
+
+    @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
+    def test_change_uses_the_connection_of_its_check_unless_that_closes(self):
+        peers = []
+
+        def record(reply):
+            return lambda handler, _: (peers.append(handler.client_address), handler.reply(reply))
+
+        for headers, connections in (({}, 1), ({"Connection": "close"}, 2)):
+            with self.subTest(headers=headers):
+                peers.clear()
+                client = self.used_client(self.deny)
+                client.close()
+                self.server.other_faults[STATUS].append(record(RUNNING._replace(headers=headers)))
+                self.server.other_faults[PHOTOS].append(record(problem(404, "unknown_sequence")))
+
+                self.assertTrue(self.attempt(client, request=Request("DELETE", PHOTOS)).final)
+                self.assertEqual((len(peers), len(set(peers))), (2, connections))
+
+    @mock.patch.object(highwater, "FIRST_SHARE", PATIENCE)
+    def test_each_call_checks_the_address_once(self):
+        client = self.used_client(self.deny)
+        client.close()
+        statuses = self.server.other_faults[STATUS] = deque([say(RUNNING)] * 4)
+        for unused in (3, 2):
+            self.server.other_faults[PHOTOS].extend([say(QUOTA), say(problem(404, "unknown_sequence"))])
+
+            self.assertRaises(highwater.Refused, client.retire, "photos")
+
+            self.assertEqual(len(statuses), unused)
 
     def test_new_token_is_tried_first(self):
         path = self.file("old")

@@ -55,6 +55,8 @@ export interface ApiRequest {
   readonly deadline?: Deadline;
   /** The nodes at which an attempt of the same call counted as failed when this one started. */
   readonly failedNodes?: readonly string[] | undefined;
+  /** The URLs and last addresses that have passed the check. All attempts of a call share this set. */
+  readonly passedAddresses?: Set<string>;
   readonly onHedge?: HttpRequest["onHedge"];
 }
 
@@ -64,6 +66,7 @@ export interface Target {
   readonly cluster?: string | undefined;
   /** The one address of the node's host to use, on a connection that is not pooled. */
   readonly address?: string | undefined;
+  readonly checkLastAddress?: HttpRequest["checkLastAddress"];
 }
 
 export type SendAttempt = (node: string, request: ApiRequest, timeoutMs: number) => Promise<Success | Failure>;
@@ -92,7 +95,7 @@ export function isLease({ method, path }: ApiRequest): boolean {
 }
 
 /** Returns the name of the sequence in a request's path, if it has one. */
-export function sequenceOf(path: string): string | undefined {
+function sequenceOf(path: string): string | undefined {
   return /^\/v1\/sequences\/([^/?]+)/.exec(path)?.[1];
 }
 
@@ -195,6 +198,7 @@ export class Sender {
       signal: request.signal,
       knowsCluster: this.#cluster() !== undefined,
       address: target?.address,
+      checkLastAddress: target?.checkLastAddress,
       onHedge: request.onHedge,
     };
   }

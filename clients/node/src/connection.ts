@@ -21,6 +21,8 @@ function haveSameAddresses(one: readonly string[], other: readonly string[]): bo
 
 export class Connection implements Origin {
   dnsProblem: string | undefined;
+  /** Set when TCP has connected, or when the check of a last address begins. */
+  address: string | undefined;
   /** The addresses to connect to. Rejects with the error of the lookup. */
   readonly addresses: Promise<readonly string[]>;
   /** The addresses of an answer that has replaced the last addresses while the connection was pending. */
@@ -31,8 +33,6 @@ export class Connection implements Origin {
   readonly #pool: Agent;
   readonly #host: string;
   readonly #abandonment = new AbortController();
-  /** Set when TCP has connected. */
-  #address: string | undefined;
   /** Set when the connection is ready for a request, which with TLS is after the handshake. */
   #socket: Socket | undefined;
   #unwatch: (() => void) | undefined;
@@ -44,7 +44,7 @@ export class Connection implements Origin {
     this.#host = host;
     this.addresses = answer
       ? Promise.resolve(answer)
-      : resolver.choose(host, request, this.#abandonment.signal).then((choice) => this.#use(choice));
+      : resolver.choose(host, request, this.#abandonment.signal).then((choice) => this.#use(choice, request));
   }
 
   static of(socket: Socket): Connection | undefined {
@@ -54,7 +54,7 @@ export class Connection implements Origin {
   /** Follows a socket that is connecting. It emits `readyEvent` when it can carry a request. */
   attach(socket: Socket, readyEvent: string): void {
     connections.set(socket, this);
-    socket.once("connect", () => (this.#address = socket.remoteAddress));
+    socket.once("connect", () => (this.address = socket.remoteAddress));
     socket.once(readyEvent, () => (this.#socket = socket));
     socket.once("close", () => this.#unwatch?.());
   }
@@ -67,7 +67,7 @@ export class Connection implements Origin {
   }
 
   demote(): void {
-    if (this.#address !== undefined) this.#resolver.demote(this.#host, this.#address);
+    if (this.address !== undefined) this.#resolver.demote(this.#host, this.address);
   }
 
   close(): void {
@@ -79,16 +79,18 @@ export class Connection implements Origin {
     else socket.once("free", () => evict(socket));
   }
 
-  #use({ addresses, dnsProblem }: Choice): readonly string[] {
+  async #use({ addresses, dnsProblem }: Choice, { checkLastAddress }: HttpRequest): Promise<readonly string[]> {
     this.dnsProblem = dnsProblem;
-    if (dnsProblem !== undefined) {
-      this.#unwatch = this.#resolver.watch(this.#host, (answer) => this.#review(addresses, answer));
-    }
-    return addresses;
+    if (dnsProblem === undefined) return addresses;
+    this.#unwatch = this.#resolver.watch(this.#host, (answer) => this.#review(addresses, answer));
+    if (!checkLastAddress) return addresses;
+    this.address = addresses[0];
+    if (!(await checkLastAddress(this))) throw new Error("it has failed its check");
+    return addresses.slice(0, 1);
   }
 
   #review(lastAddresses: readonly string[], answer: readonly string[]): void {
-    const isConfirmed = this.#socket ? answer.includes(this.#address ?? "") : haveSameAddresses(answer, lastAddresses);
+    const isConfirmed = this.#socket ? answer.includes(this.address ?? "") : haveSameAddresses(answer, lastAddresses);
     if (isConfirmed) {
       this.dnsProblem = undefined;
     } else if (this.#socket) {

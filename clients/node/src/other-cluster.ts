@@ -3,15 +3,7 @@
 // The rules and their steps are "Other clusters" in docs/internals/clients.md. A refusal never changes the fence, the
 // buffers or the cluster check. Only the result of step 4 can.
 
-import {
-  type ApiRequest,
-  DEFAULT_REFRESH_WAIT_MS,
-  type Failure,
-  isLease,
-  type Sender,
-  sequenceOf,
-  type Success,
-} from "./attempt.js";
+import { type ApiRequest, DEFAULT_REFRESH_WAIT_MS, type Failure, isLease, type Sender, type Success } from "./attempt.js";
 import { onAbort } from "./cancel.js";
 import { now, setTimer } from "./clock.js";
 import { FENCED_HINT } from "./errors.js";
@@ -21,10 +13,13 @@ import type { Nodes } from "./nodes.js";
 import type { Signal } from "./options.js";
 import { hasHostName, hostOf, type Resolver } from "./resolver.js";
 import { isGrant } from "./results.js";
+import { CLUSTER_REQUEST } from "./survey.js";
 import { LAST_ADDRESS_HINT, type Origin } from "./transport.js";
 
 const STATUS_PATH = "/v1/cluster";
 const OTHER_CLUSTER_HINT = "check where the URL leads, and that the nodes of this client's cluster are running";
+/** Stands for the error that an older node of another cluster does not send. */
+const OTHER_CLUSTER = { code: "other_cluster", outcome: "not_applied", retryable: false } as const;
 
 /** The result of a status request to one address of a URL. A fake transport has no addresses. */
 interface Status {
@@ -73,6 +68,23 @@ function rejectsLatestToken(result: Success | Failure): boolean {
   return result.kind === "rejected" && result.problem?.code === "unauthenticated";
 }
 
+function isRefusal(request: ApiRequest, result: Success | Failure, cluster: string): boolean {
+  // At a last address, an older node of another cluster ignores the name, and may reject the token.
+  return (
+    isFromOtherCluster(request, result, cluster) || (result.origin?.dnsProblem !== undefined && rejectsLatestToken(result))
+  );
+}
+
+/** Returns whether the result would end the call, although it does not show the node's cluster. */
+function hidesCluster(request: ApiRequest, result: Success | Failure): boolean {
+  if (result.kind === "success") return !isLease(request) && request.path !== STATUS_PATH;
+  return result.kind === "rejected" && !isTokenOrClusterError(result);
+}
+
+function isTokenOrClusterError({ problem }: Failure): boolean {
+  return problem?.code === "other_cluster" || problem?.code === "unauthenticated";
+}
+
 /** Returns the failure of a refused attempt. It has no problem code, like a failure to connect. */
 function notSent(node: string, refusal: Success | Failure, dnsProblem?: string): Failure {
   const code = refusal.kind === "success" ? undefined : refusal.problem?.code;
@@ -104,8 +116,9 @@ export class OtherCluster {
     const until = now() + timeoutMs;
     const cluster = this.#fence.expected;
     const mark = this.#resolver?.takeRefusal(node);
-    const result = await this.#sender.attempt(node, request, timeoutMs, { cluster });
-    if (cluster === undefined || !this.#isRefusal(request, result, cluster)) return result;
+    if (cluster === undefined) return this.#sender.attempt(node, request, timeoutMs);
+    const result = await this.#sendNamed(node, request, timeoutMs, cluster);
+    if (!isRefusal(request, result, cluster)) return result;
     this.#leave(node, result.origin);
 
     const { refreshWaitMs = DEFAULT_REFRESH_WAIT_MS, failedNodes = [], signal } = request;
@@ -143,7 +156,7 @@ export class OtherCluster {
     const result = await this.#sender.attempt(node, request, timeoutMs);
     const dnsProblem = result.origin?.dnsProblem;
     if (cluster === undefined || isConfirmed || dnsProblem === undefined) return result;
-    if (!this.#isRefusal(request, result, cluster)) return result;
+    if (!isRefusal(request, result, cluster)) return result;
     this.#leave(node, result.origin);
     this.#resolver?.noteRefusal(node, mark);
     this.#resolver?.lookUp(hostOf(node));
@@ -157,11 +170,45 @@ export class OtherCluster {
     this.#sender.closeIdle(node);
   }
 
-  #isRefusal(request: ApiRequest, result: Success | Failure, cluster: string): boolean {
-    if (isFromOtherCluster(request, result, cluster)) return true;
-    if (result.kind === "success" || result.origin?.dnsProblem === undefined) return false;
-    if (result.problem?.code !== "unknown_sequence") return rejectsLatestToken(result);
-    return this.#fence.history(sequenceOf(request.path) ?? "") !== undefined;
+  /** An older node ignores the name, so the status of a last address decides if the response cannot. */
+  async #sendNamed(node: string, request: ApiRequest, timeoutMs: number, cluster: string): Promise<Success | Failure> {
+    const until = now() + timeoutMs;
+    const check = (origin: Origin) => this.#checkAddress(node, origin, cluster, until - now(), request);
+    if (request.method === "GET" || isLease(request)) {
+      const result = await this.#sender.attempt(node, request, timeoutMs, { cluster });
+      if (result.origin?.dnsProblem === undefined || !hidesCluster(request, result)) return result;
+      return (await check(result.origin)) ?? result;
+    }
+    let failure: Failure | undefined;
+    const checkLastAddress = async (origin: Origin) => (failure = await check(origin)) === undefined;
+    const result = await this.#sender.attempt(node, request, timeoutMs, { cluster, checkLastAddress });
+    // A late answer from DNS may have led the request to another address.
+    const isUnsent = result.kind === "notApplied" && result.status === undefined;
+    return isUnsent ? (failure ?? result) : result;
+  }
+
+  /** Returns the attempt's failure if the status request is refused or gets no response. */
+  async #checkAddress(
+    node: string,
+    origin: Origin,
+    cluster: string,
+    timeoutMs: number,
+    { signal, passedAddresses }: ApiRequest,
+  ): Promise<Failure | undefined> {
+    const key = `${node} ${origin.address}`;
+    // A check before each retry could use the token's whole rate quota.
+    if (passedAddresses?.has(key)) return undefined;
+    const query = { ...CLUSTER_REQUEST, signal };
+    const result = await this.#sender.attempt(node, query, timeoutMs, { cluster, address: origin.address });
+    if (result.kind !== "success" && isTokenOrClusterError(result)) return { ...result, origin };
+    if (isFromOtherCluster(query, result, cluster)) return { ...notSent(node, result), problem: OTHER_CLUSTER, origin };
+    if (result.status !== undefined) {
+      passedAddresses?.add(key);
+      return undefined;
+    }
+    this.#leave(node, origin);
+    const message = `the last known address of ${node} has not responded to a status request (${origin.dnsProblem})`;
+    return { kind: "notApplied", message, hint: LAST_ADDRESS_HINT };
   }
 
   /**

@@ -190,10 +190,11 @@ export class Resolver {
     if (this.#refusals.size === 0 && this.#failing.size === 0) return usable;
     const candidates = listed.filter((url) => usable.includes(url));
     const isConfirmed = (url: string) => this.hasAnswerSince(url, this.#refusals.get(url));
-    const isFirstFailing = usable[0] !== undefined && this.#failing.has(hostOf(usable[0]));
+    const [start] = usable;
+    const isDeletedMember = start !== undefined && !listed.includes(start) && this.#failing.has(hostOf(start));
     const first =
       candidates.find(isConfirmed) ??
-      (isFirstFailing ? [...candidates, ...usable].find((url) => this.#resolves(url)) : undefined);
+      (isDeletedMember ? [...candidates, ...usable].find((url) => this.#resolves(url)) : undefined);
     return first === undefined ? usable : [first, ...usable.filter((url) => url !== first)];
   }
 

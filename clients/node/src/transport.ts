@@ -20,6 +20,8 @@ export interface HttpRequest {
   readonly knowsCluster: boolean;
   /** The one IP address to send the request to, on a connection that no other request uses. */
   readonly address: string | undefined;
+  /** Runs before the request goes to a last address. The request is sent only if this returns true. */
+  readonly checkLastAddress?: ((origin: Origin) => Promise<boolean>) | undefined;
   /** Sets the action that runs once if another attempt starts while this one is in flight. */
   readonly onHedge: ((action: () => void) => void) | undefined;
 }
@@ -28,6 +30,7 @@ export interface HttpRequest {
 export interface Origin {
   /** Why the connection is at a last address, unless it is not or a later answer has contained that address. */
   readonly dnsProblem: string | undefined;
+  readonly address: string | undefined;
   /** Makes new connections try the name's other addresses first. */
   demote(): void;
   /** Closes the connection as soon as it is idle. */

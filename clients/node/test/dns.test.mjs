@@ -23,6 +23,7 @@ const FAILURE = Object.assign(new Error("getaddrinfo ENOTFOUND"), { code: "ENOTF
 const [UNAUTHENTICATED, UNKNOWN_SEQUENCE, OTHER_CLUSTER] = ["unauthenticated", "unknown_sequence", "other_cluster"].map(
   (code) => ({ code, outcome: "not_applied", retryable: false }),
 );
+const QUOTA = { code: "quota", outcome: "not_applied", retryable: true };
 
 let time = Math.ceil(performance.now());
 performance.now = () => time;
@@ -75,6 +76,11 @@ async function scriptNode(t, address, port = 0, tls = undefined) {
 /** Returns an interceptor that gives every request this response. */
 function respond(status, body) {
   return (_request, response) => response.writeHead(status).end(typeof body === "string" ? body : JSON.stringify(body));
+}
+
+/** Returns an interceptor that passes status requests to `status`, and all others to `other`. */
+function withStatus(status, other) {
+  return (request, response) => (request.url.includes("/v1/cluster") ? status : other)(request, response);
 }
 
 async function issueCertificates() {
@@ -198,7 +204,11 @@ test("a client whose lookups are all slow follows its name to a restored cluster
 for (const [finding, intercept, cause] of [
   ["another cluster", respond(409, OTHER_CLUSTER), /belongs to another cluster/],
   ["a rejected token", respond(401, UNAUTHENTICATED), /unauthenticated/],
-  ["a missing sequence", respond(404, UNKNOWN_SEQUENCE), /unknown_sequence/],
+  [
+    "an older node without the sequence",
+    withStatus(respond(200, RESTORED), respond(404, UNKNOWN_SEQUENCE)),
+    /another cluster/,
+  ],
   ["a web page", respond(200, "welcome"), /HTTP 200/],
   ["another service's JSON", respond(200, {}), /HTTP 200/],
   ["a missing route", respond(404, ""), /HTTP 404/],
@@ -297,11 +307,43 @@ test("a slow lookup confirms another cluster for the check, although each connec
   assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
 });
 
-test("a sequence of which the client has no ids is unknown at a last address too", async (t) => {
-  const { node, client } = await outage(t);
-  node.intercept = respond(404, UNKNOWN_SEQUENCE);
+for (const [finding, status, passes] of [
+  ["the client's cluster", respond(200, OWN), true],
+  ["a quota", respond(429, QUOTA), true],
+  ["a proxy's error", respond(502, ""), true],
+  ["a missing route", respond(404, ""), true],
+  ["a web page", respond(200, "welcome"), true],
+  ["another service's JSON", respond(200, {}), true],
+  ["another cluster", respond(200, RESTORED), false],
+  ["a refusal", respond(409, OTHER_CLUSTER), false],
+  ["a rejected token", respond(401, UNAUTHENTICATED), false],
+  ["no response", disconnect, false],
+]) {
+  test(`a last address ${passes ? "passes" : "fails"} its check if the status request finds ${finding}`, async (t) => {
+    const { node, client } = await outage(t);
+    node.intercept = withStatus(status, respond(404, UNKNOWN_SEQUENCE));
+    const options = { deadlineMs: passes ? PATIENCE_MS : 300 };
+    const error = { name: passes ? "Refused" : "Unavailable" };
 
-  await assert.rejects(client.lease("albums"), { name: "Refused", code: "unknown_sequence" });
+    await assert.rejects(client.retire("photos", options), error);
+    await assert.rejects(client.show("photos", options), error);
+
+    const isSent = node.requests.some(({ method }) => method === "DELETE");
+    assert.equal(isSent, passes);
+  });
+}
+
+test("each call checks a last address once", async (t) => {
+  const { node, client } = await outage(t);
+  const errors = [respond(429, QUOTA), respond(404, UNKNOWN_SEQUENCE), respond(404, UNKNOWN_SEQUENCE)];
+  node.intercept = withStatus(respond(200, OWN), (request, response) => errors.shift()(request, response));
+  node.requests = [];
+
+  await assert.rejects(client.retire("photos"), { code: "unknown_sequence" });
+  await assert.rejects(client.retire("photos"), { code: "unknown_sequence" });
+
+  const methods = node.requests.map(({ method }) => method);
+  assert.deepEqual(methods, ["GET", "DELETE", "DELETE", "GET", "DELETE"]);
 });
 
 test("the cluster check treats another cluster at a last address as unreachable", async (t) => {
@@ -382,7 +424,7 @@ function scriptResolver(t) {
 }
 
 const LIMITS = { refreshWaitMs: 1, timeoutMs: PATIENCE_MS };
-const [LISTED, OTHER_LISTED, LEARNED, LITERAL] = ["a.test", "b.test", "c.test", FIRST].map((host) => `http://${host}:1`);
+const [LISTED, DELETED, LEARNED, LITERAL] = ["a.test", "b.test", "c.test", FIRST].map((host) => `http://${host}:1`);
 
 test("only a lookup that succeeds after the first refusal confirms a name, and only once", async (t) => {
   const { names, resolver, lookUp } = scriptResolver(t);
@@ -427,16 +469,17 @@ test("a call starts at a listed URL whose confirmation came too late", async (t)
   assert.equal(first(), LITERAL);
 });
 
-test("a call starts at a node whose name resolves if the lookup of its first node has failed", async (t) => {
+test("a call starts at a node whose name resolves if the lookup of a learned first node has failed", async (t) => {
   const { resolver, lookUp } = scriptResolver(t);
-  const usable = [OTHER_LISTED, LITERAL, LEARNED, LISTED];
-  const order = () => resolver.order(usable, [LITERAL, OTHER_LISTED, LISTED]);
+  const usable = [DELETED, LITERAL, LEARNED, LISTED];
+  const order = () => resolver.order(usable, [LITERAL, LISTED]);
   for (const url of [LISTED, LEARNED]) await lookUp(url, [FIRST]);
   assert.deepEqual(order(), usable);
 
-  await lookUp(OTHER_LISTED, FAILURE);
-  await lookUp(OTHER_LISTED, undefined);
-  assert.deepEqual(order(), [LISTED, OTHER_LISTED, LITERAL, LEARNED]);
+  await lookUp(DELETED, FAILURE);
+  await lookUp(DELETED, undefined);
+  assert.deepEqual(order(), [LISTED, DELETED, LITERAL, LEARNED]);
+  assert.deepEqual(resolver.order(usable, [DELETED, LISTED]), usable, "a listed URL stays first");
 
   await lookUp(LISTED, undefined);
   assert.equal(order()[0], LEARNED);

@@ -10,14 +10,16 @@ from collections.abc import Collection, Mapping
 from functools import partial
 from typing import Any
 
+from . import _constants
 from ._fence import Fence
 from ._protocol import DNS_HINT, STATUS_PATH, Failure, Request, Response, Result, parse_grant
 from ._resolver import Resolver
 from ._router import Router
-from ._runtime import Address, Attempt, Resolution, now
+from ._runtime import Address, Attempt, Resolution, SendQuery, now
 from ._timing import Deadline
 
 _ADDRESS_HINT = "check the node's URL and DNS record, and that a majority of this client's cluster is running"
+_OTHER_CLUSTER = Failure("the node belongs to another cluster", unknown=False, problem={"code": "other_cluster"})
 
 
 class OtherClusterGuard:
@@ -34,8 +36,7 @@ class OtherClusterGuard:
         Raises `Fenced` if a node refuses a pinned client whose cluster runs at no other address.
         """
         refused_since = self._resolver.take_refusal(attempt.node)
-        attempt.cluster = self._fence.cluster()
-        result = await self._router.send(attempt)
+        result = await self._send_named(attempt)
         reason = await self._refusal_reason(attempt, result)
         if reason is None:
             return self._reject_other_service(attempt, result)
@@ -76,6 +77,41 @@ class OtherClusterGuard:
         self._resolver.look_up([attempt.node])
         return _unconfirmed(attempt.node, reason, dns_error)
 
+    async def _send_named(self, attempt: Attempt) -> Result:
+        """An older node ignores the name, so the status of a last address decides if the response cannot."""
+        attempt.cluster = self._fence.cluster()
+        if attempt.cluster is None:
+            return await self._router.send(attempt)
+        if attempt.request.is_change:
+            attempt.check_last_address = partial(self._check_address, attempt, attempt.cluster)
+            return await self._router.send(attempt)
+        result = await self._router.send(attempt)
+        if attempt.dns_error is None or not _hides_cluster(attempt.request, result):
+            return result
+        attempt.was_sent = False  # the attempt is not applied, even if its call ends during the check
+        return await self._check_address(attempt, attempt.cluster, self._router.send) or result
+
+    async def _check_address(self, attempt: Attempt, cluster: str, send: SendQuery) -> Failure | None:
+        """Returns the attempt's failure if the status request is refused or gets no response."""
+        # A check before each retry could use the token's whole rate quota.
+        if (attempt.node, attempt.address) in attempt.passed_addresses:
+            return None
+        request = _status_request(attempt, _constants.CHECK_SURVEY_MAX)
+        query = Attempt(attempt.node, request, attempt.token, attempt.until)
+        query.cluster = cluster
+        query.destination = Resolution([attempt.address] if attempt.address else [])
+        result = await send(query)
+        if _foreign_response(request, result, cluster):
+            return _OTHER_CLUSTER
+        if isinstance(result, Failure) and (result.is_other_cluster or result.is_unauthenticated):
+            return result
+        if _is_http_response(result):
+            attempt.passed_addresses.add((attempt.node, attempt.address))
+            return None
+        self._router.transport.avoid(attempt)
+        text = f"cannot resolve {attempt.node} ({attempt.dns_error}), and its last address has not responded to a status request"
+        return Failure(text, unknown=False, hint=DNS_HINT)
+
     async def _refusal_reason(self, attempt: Attempt, result: Result) -> str | None:
         """Returns the evidence that another cluster has responded, or None if the result is no refusal."""
         if attempt.cluster is None:
@@ -83,13 +119,10 @@ class OtherClusterGuard:
         if isinstance(result, Response):
             return _foreign_response(attempt.request, result, attempt.cluster)
         if result.is_other_cluster:
-            return "it returned other_cluster"
+            return "it has another cluster id"
         if attempt.dns_error is None:
             return None
-        # At a last address, these errors may come from an older node of another cluster, which ignores the name.
-        sequence = attempt.request.sequence
-        if result.problem.get("code") == "unknown_sequence" and sequence and self._fence.highest(sequence) is not None:
-            return "it returned unknown_sequence"
+        # At a last address, this error may come from an older node of another cluster, which ignores the name.
         return await self._rejected_token(attempt, result)
 
     async def _rejected_token(self, attempt: Attempt, result: Result) -> str | None:
@@ -144,14 +177,11 @@ class _StatusRequests:
     """
 
     def __init__(self, router: Router, resolver: Resolver, refused: Attempt, deadline: Deadline) -> None:
-        seconds = deadline.whole
         self._router = router
         self._resolver = resolver
         self._refused = refused
-        self._until = now() + seconds / 2
-        self._request = Request(
-            "GET", STATUS_PATH, node_timeout_max=seconds / 4, connect_timeout_max=refused.request.connect_timeout_max
-        )
+        self._until = now() + deadline.whole / 2
+        self._request = _status_request(refused, deadline.whole / 4)
         self._race = router.create_race()
         self._in_flight = 0
 
@@ -188,6 +218,18 @@ class _StatusRequests:
             for destination in others:
                 self.start(attempt.node, destination)
         return await self._router.send(attempt)
+
+
+def _status_request(attempt: Attempt, node_timeout_max: float) -> Request:
+    connect_timeout_max = attempt.request.connect_timeout_max
+    return Request("GET", STATUS_PATH, node_timeout_max=node_timeout_max, connect_timeout_max=connect_timeout_max)
+
+
+def _hides_cluster(request: Request, result: Result) -> bool:
+    """Whether the result would end the call, although it does not show the node's cluster."""
+    if isinstance(result, Failure):
+        return result.final and not (result.is_other_cluster or result.is_unauthenticated)
+    return not (request.is_lease or request.path == STATUS_PATH or _is_from_other_service(request, result))
 
 
 def still_runs(result: Result, cluster: str | None, has_failed: bool) -> bool:

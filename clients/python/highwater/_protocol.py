@@ -49,6 +49,10 @@ class Request(NamedTuple):
         return self.method == "POST" and self.path.endswith("/leases")
 
     @property
+    def is_change(self) -> bool:
+        return self.method != "GET" and not self.is_lease
+
+    @property
     def sequence(self) -> str | None:
         """The name of the sequence that the request concerns."""
         return self.path.split("/")[3] if self.path.startswith("/v1/sequences/") else None

@@ -131,7 +131,7 @@ class Resolver:
                 if node in nodes and self.is_confirmed(node, self._refusals.get(node)):
                     return node
         name = self._names.get(nodes[0])
-        if name is not None and name.has_failed:
+        if name is not None and name.has_failed and nodes[0] not in listed:
             for node in listed + nodes:
                 name = self._names.get(node)
                 if name is not None and node in nodes and name.resolves():
