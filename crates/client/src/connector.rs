@@ -29,12 +29,12 @@ type Connected = Result<TokioIo<TcpStream>, Box<dyn Error + Send + Sync>>;
 tokio::task_local! {
     /// Set during a request that must not open a connection to a last address. hyper passes a
     /// connector only the URL, but calls it in the request's task.
-    static NEEDS_ANSWER: ();
+    static REQUIRED_SOURCE: Source;
 }
 
 /// Runs a request that fails to connect if its host has only last addresses.
 pub(crate) async fn without_last_addresses<T>(request: impl Future<Output = T>) -> T {
-    NEEDS_ANSWER.scope((), request).await
+    REQUIRED_SOURCE.scope(Source::Answer, request).await
 }
 
 /// The source of the addresses for a host name.
@@ -53,14 +53,14 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    async fn connect(self, uri: Uri, needs_answer: bool) -> Connected {
+    async fn connect(self, uri: Uri, required: Option<Source>) -> Connected {
         let resolver = match &self.addresses {
             Addresses::Resolved(resolver) => resolver,
             Addresses::Fixed(address) => return self.connect_to(vec![*address], &uri).await,
         };
         let host = uri.host().unwrap_or_default();
         let resolved = resolver.resolve(host, refresh_wait(self.deadline)).await?;
-        if needs_answer && resolved.source() == Source::LastAddress {
+        if required.is_some_and(|source| source != resolved.source()) {
             return Err("the DNS lookup has not succeeded".into());
         }
         // A last address may drop packets, so the connection does not wait for it any longer.
@@ -91,8 +91,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let needs_answer = NEEDS_ANSWER.try_with(|()| ()).is_ok();
-        Box::pin(self.clone().connect(uri, needs_answer))
+        let required = REQUIRED_SOURCE.try_get().ok();
+        Box::pin(self.clone().connect(uri, required))
     }
 }
 

@@ -95,7 +95,7 @@ fn foreign_replies() -> [(Reply, &'static str); 6] {
         (rejected(409, "other_cluster"), other_cluster),
         (grant_from("staging", 2, 100), other_cluster),
         (rejected(401, "unauthenticated"), "unauthenticated"),
-        (rejected(404, "unknown_sequence"), "unknown_sequence"),
+        (rejected(404, "unknown_sequence"), other_cluster),
         (http_reply(200, "a web page"), other_server),
         (http_reply(200, "{}"), other_server),
     ]
@@ -105,6 +105,7 @@ fn foreign_replies() -> [(Reply, &'static str); 6] {
 async fn last_address_of_another_cluster_or_service_makes_the_cluster_unavailable() {
     for (reply, cause) in foreign_replies() {
         let other = Stub::start([reply]).await;
+        other.reply_to_probes([member_of("staging", 2)]);
         let client = running_client(&[]).await;
         let _lookup = answer_late(&client, &[other.address]);
 
@@ -119,6 +120,7 @@ async fn last_address_of_another_cluster_or_service_makes_the_cluster_unavailabl
 async fn last_address_of_another_cluster_or_service_is_left_for_the_next() {
     for (reply, cause) in foreign_replies() {
         let other = Stub::start([reply]).await;
+        other.reply_to_probes([member_of("staging", 2)]);
         let own = Stub::start([granted_once(4)]).await;
         let client = running_client(&[]).await;
         let _lookup = answer_late(&client, &[other.address, own.address]);

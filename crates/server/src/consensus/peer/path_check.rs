@@ -26,6 +26,7 @@ use super::frame::{Connection, padded_ping};
 const INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// The longest time between the checks on a timer, which applies to jumbo frames. The status needs
 /// about 4 s more, and must show a fault within 10 s.
+/// Test: `check_repeats_on_its_trigger`.
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The traffic that gives a check every 4 s on Ethernet. That leaves the status time for the polls
 /// of a distant or busy cluster.
