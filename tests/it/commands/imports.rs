@@ -461,7 +461,7 @@ async fn block_note_counts_the_names_beyond_its_limit() {
 
     let notes = node.run("sequence import -", &marks, 0).err;
 
-    assert!(notes.contains("s28, s29 and 2 more;"), "{notes}");
+    assert!(notes.contains("s28, s29 and 2 more,"), "{notes}");
 }
 
 #[tokio::test]
