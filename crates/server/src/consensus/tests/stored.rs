@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Condvar};
 
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
@@ -424,10 +425,20 @@ impl BlockingReader {
         let tables = consensus.tables().clone();
         let (holding, is_held) = std::sync::mpsc::channel();
         let (release, released) = std::sync::mpsc::channel::<()>();
+        let runtime = tokio::runtime::Handle::current();
         let reading = std::thread::spawn(move || {
+            let _context = runtime.enter();
+            let give_up = Instant::now() + TEST_TIMEOUT;
             tables.with_table(|_| {
                 holding.send(()).unwrap();
-                released.recv().unwrap();
+                // The worker that waits for this lock may be the one that drives the timers. An idle
+                // worker takes over only after a task has woken it.
+                while released.recv_timeout(Duration::from_millis(10))
+                    == Err(RecvTimeoutError::Timeout)
+                    && Instant::now() < give_up
+                {
+                    Tasks::default().spawn(async {});
+                }
             });
         });
         is_held.recv_timeout(TEST_TIMEOUT).unwrap();
@@ -435,7 +446,7 @@ impl BlockingReader {
     }
 
     pub(super) fn end(self) {
-        self.release.send(()).unwrap();
+        drop(self.release);
         self.reading.join().unwrap();
     }
 }
