@@ -15,7 +15,7 @@ pub(crate) fn headlines(run: &Run) -> String {
         ),
         ("Ids from a client's buffer, on 1 thread", buffer(run)),
         (
-            "PostgreSQL inserts into a converted table",
+            "Time of a PostgreSQL insert, relative to a local sequence",
             run.parts.get(&Part::Shards).and_then(shards::headline),
         ),
         (

@@ -52,7 +52,7 @@ impl Workload {
 
     fn title(self) -> String {
         match self {
-            Self::QuietPool => format!("A quiet pool of {CONNECTIONS} connections, ms per insert"),
+            Self::QuietPool => format!("A pool of {CONNECTIONS} connections, ms per insert"),
             Self::ConnectionPerRequest => "A connection per request, ms per insert".to_owned(),
             Self::PoolAfterPause => "A pooled connection after a pause, ms per insert".to_owned(),
             Self::ConnectionAfterPause => {
@@ -98,7 +98,7 @@ pub(super) fn headline(results: &Results) -> Option<String> {
     let [local, _, buffered] = figures(results, Workload::ConnectionAfterPause);
     let pause = ratio(buffered, local)?;
     Some(format!(
-        "Native key: {native} × the time with a local sequence in a quiet pool. Buffer: {pool} × there, and {pause} × on a new connection after a pause"
+        "{native} × with `--native`. {pool} × with `--reserve`, or {pause} × on a new connection after a pause"
     ))
 }
 

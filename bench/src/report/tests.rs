@@ -163,8 +163,8 @@ fn readme_repeats_the_ratios_of_the_page() {
     };
     let expected = [
         &etcd["Ratio"],
-        &inserts("A quiet pool")["Native key's ratio"],
-        &inserts("A quiet pool")["Buffer's ratio"],
+        &inserts("A pool of")["Native key's ratio"],
+        &inserts("A pool of")["Buffer's ratio"],
         &inserts("A new connection after a pause")["Buffer's ratio"],
     ];
 
