@@ -82,6 +82,19 @@ impl Client {
         attempt: &Attempt<'_>,
         facts: &mut ProblemFacts,
     ) -> Reply {
+        let mut reply = self.send_through_pool(attempt, facts).await;
+        if reply.source == Source::LastAddress {
+            reply.outcome = self.classify_at_last_address(attempt, reply.outcome);
+        }
+        reply
+    }
+
+    /// Works like [`Client::send_attempt`], but returns any response of a last address as it is.
+    pub(crate) async fn send_through_pool(
+        &self,
+        attempt: &Attempt<'_>,
+        facts: &mut ProblemFacts,
+    ) -> Reply {
         let resolver = &self.shared().resolver;
         let host = attempt.node.host();
         if attempt.cluster.is_none() && self.own_cluster().is_none() {
@@ -92,14 +105,9 @@ impl Client {
             Ok(connections) => self.exchange(&connections, attempt, facts).await,
             Err(error) => (AttemptOutcome::not_connected(error.to_string()), None),
         };
-        let source = resolver.source(host, replacements);
-        let outcome = match source {
-            Source::Answer => outcome,
-            Source::LastAddress => self.check_last_address(attempt, outcome),
-        };
         Reply {
             outcome,
-            source,
+            source: resolver.source(host, replacements),
             connection,
         }
     }
@@ -126,7 +134,11 @@ impl Client {
 
     /// Names DNS in a failure at a last address, and keeps another service there from ending the
     /// call.
-    fn check_last_address(&self, attempt: &Attempt<'_>, outcome: AttemptOutcome) -> AttemptOutcome {
+    pub(crate) fn classify_at_last_address(
+        &self,
+        attempt: &Attempt<'_>,
+        outcome: AttemptOutcome,
+    ) -> AttemptOutcome {
         let detail = match &outcome {
             AttemptOutcome::Success(response) if !response.is_answer_to(attempt.request) => {
                 self.avoid_address(attempt.node);

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::error::Error;
 use std::future::{Ready, ready};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::vec;
@@ -26,15 +26,32 @@ const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 type Connected = Result<TokioIo<TcpStream>, Box<dyn Error + Send + Sync>>;
 
-tokio::task_local! {
-    /// Set during a request that must not open a connection to a last address. hyper passes a
-    /// connector only the URL, but calls it in the request's task.
-    static REQUIRED_SOURCE: Source;
+/// The last addresses to which a request may open a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum LastAddresses {
+    All,
+    Only(IpAddr),
+    None,
 }
 
-/// Runs a request that fails to connect if its host has only last addresses.
-pub(crate) async fn without_last_addresses<T>(request: impl Future<Output = T>) -> T {
-    REQUIRED_SOURCE.scope(Source::Answer, request).await
+tokio::task_local! {
+    /// hyper passes a connector only the URL, but calls it in the request's task.
+    static ALLOWED: LastAddresses;
+}
+
+impl LastAddresses {
+    /// Runs a request that fails to connect if its host has only other last addresses.
+    pub(crate) async fn limit<T>(self, request: impl Future<Output = T>) -> T {
+        ALLOWED.scope(self, request).await
+    }
+
+    fn contains(self, address: IpAddr) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(allowed) => allowed == address,
+            Self::None => false,
+        }
+    }
 }
 
 /// The source of the addresses for a host name.
@@ -53,14 +70,17 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    async fn connect(self, uri: Uri, required: Option<Source>) -> Connected {
+    async fn connect(self, uri: Uri, allowed: LastAddresses) -> Connected {
         let resolver = match &self.addresses {
             Addresses::Resolved(resolver) => resolver,
             Addresses::Fixed(address) => return self.connect_to(vec![*address], &uri).await,
         };
         let host = uri.host().unwrap_or_default();
-        let resolved = resolver.resolve(host, refresh_wait(self.deadline)).await?;
-        if required.is_some_and(|source| source != resolved.source()) {
+        let mut resolved = resolver.resolve(host, refresh_wait(self.deadline)).await?;
+        if resolved.source() == Source::LastAddress {
+            resolved.addresses.retain(|it| allowed.contains(it.ip()));
+        }
+        if resolved.addresses.is_empty() {
             return Err("the DNS lookup has not succeeded".into());
         }
         // A last address may drop packets, so the connection does not wait for it any longer.
@@ -91,8 +111,8 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let required = REQUIRED_SOURCE.try_get().ok();
-        Box::pin(self.clone().connect(uri, required))
+        let allowed = ALLOWED.try_get().unwrap_or(LastAddresses::All);
+        Box::pin(self.clone().connect(uri, allowed))
     }
 }
 

@@ -13,7 +13,7 @@ use reqwest::Method;
 use crate::attempt::{
     Attempt, AttemptKind, NODE_TIMEOUT_MIN, Reply, UNAUTHENTICATED, not_at_last_address,
 };
-use crate::connector::without_last_addresses;
+use crate::connector::LastAddresses;
 use crate::request::{Effect, Request, STATUS_PATH};
 use crate::resolver::Source;
 use crate::response::AttemptOutcome;
@@ -79,7 +79,9 @@ impl Client {
         let resolver = &self.shared().resolver;
         // An idle connection may lead to a last address too.
         if resolver.source(attempt.node.host(), resolver.replacements()) == Source::Answer {
-            let reply = without_last_addresses(self.send_attempt(attempt, facts)).await;
+            let reply = LastAddresses::None
+                .limit(self.send_attempt(attempt, facts))
+                .await;
             if reply.source == Source::Answer || !is_not_connected(&reply.outcome) {
                 return reply;
             }
@@ -91,13 +93,13 @@ impl Client {
                 Err(failure) => return Reply::from_last_address(failure),
             },
         };
-        // The change has a connection of its own, and the token may allow only one.
-        self.shared().abandon_connections();
-        let outcome = self.send_to_address(address, attempt, facts).await;
-        if outcome.has_error_response() {
+        // The check and the change share the pool, because the token may allow only one connection.
+        let allowed = LastAddresses::Only(address.ip());
+        let reply = allowed.limit(self.send_attempt(attempt, facts)).await;
+        if reply.outcome.has_error_response() {
             checked.insert(attempt.node, address);
         }
-        Reply::from_last_address(outcome)
+        reply
     }
 
     /// Returns an address of the attempt's node that has passed the check, or the attempt's failure.
@@ -107,7 +109,8 @@ impl Client {
     ) -> Result<SocketAddr, AttemptOutcome> {
         let request = status_request();
         let facts = &mut ProblemFacts::default();
-        let status = self.send_attempt(&query(attempt, &request), facts).await;
+        let query = query(attempt, &request);
+        let status = self.send_through_pool(&query, facts).await;
         let address = status.address();
         match self.failure_of_check(attempt, status.outcome) {
             Some(failure) => Err(failure),
@@ -137,7 +140,9 @@ impl Client {
             AttemptOutcome::NotApplied { reason, .. } | AttemptOutcome::Unknown { reason, .. } => {
                 match reason {
                     SetbackReason::Problem(_) | SetbackReason::Foreign { .. } => None,
-                    SetbackReason::NotConnected { .. } => Some(status),
+                    SetbackReason::NotConnected { .. } => {
+                        Some(self.classify_at_last_address(attempt, status))
+                    }
                     SetbackReason::Lost { .. } | SetbackReason::Elapsed => {
                         self.avoid_address(attempt.node);
                         Some(no_status())
