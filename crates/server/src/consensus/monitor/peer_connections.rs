@@ -89,10 +89,6 @@ impl Monitor {
             })
         };
         let failed: Vec<Direction> = failed.filter(|failed| is_running(failed.to)).collect();
-        // The peer's path check may have failed, and this node may have no timer for its own.
-        for inbound in failed.iter().filter(|it| it.to == self.handle.node()) {
-            self.handle.peers().request_path_check(inbound.from);
-        }
         let mut connections = self.failed_connections.lock().ignore_poison();
         connections.record_poll(failed.into_iter());
     }

@@ -25,7 +25,7 @@ use super::frame::{Connection, Limits, ping};
 use super::handshake::{self, HandshakeError};
 use super::messages::{BootInfo, PeerHello, PeerRefusal, Purpose};
 use super::occupant::Occupant;
-use super::path_check::{PathCheck, Trigger};
+use super::path_check::PathCheck;
 use super::pings::{CALLS_PAUSE, STANDBY_PAUSE};
 use super::rejection::Rejections;
 use super::rollback_guard::RollbackGuard;
@@ -373,12 +373,7 @@ impl Reconnector {
         if self.role == Role::Messages {
             return Ok((connection, None));
         }
-        let trigger = if self.hello.from.node < self.hello.to.node {
-            Trigger::TimerOrRequest
-        } else {
-            Trigger::Request
-        };
-        let mut check = PathCheck::new(segment_bytes, trigger);
+        let check = PathCheck::new(segment_bytes);
         if !check.passes(&mut connection, self.limits.silence).await? {
             failures.fetch_add(1, Ordering::Relaxed);
             let error = io::Error::new(io::ErrorKind::TimedOut, "a full-size packet got no reply");
@@ -532,10 +527,13 @@ impl Reconnector {
         };
         let (channel, run) = Channel::open(connection, self.limits, pause);
         self.state.send_replace(State::Up(Arc::clone(&channel)));
-        let request = &self.target.path_check_request;
         let path_checks = async {
             match path_check {
-                Some(check) => check.repeat(&channel, request).await,
+                Some(check) => {
+                    check
+                        .repeat(&channel, &self.target.path_check_request)
+                        .await
+                }
                 None => pending().await,
             }
         };

@@ -264,13 +264,6 @@ impl Peers {
         }
     }
 
-    /// Makes the next path check to this peer run soon.
-    pub(crate) fn request_path_check(&self, id: NodeId) {
-        if let Some((_, links)) = self.links().get(&id) {
-            links.request_path_check();
-        }
-    }
-
     /// Returns the peers that are receiving a snapshot from this node.
     pub(crate) fn receiving_snapshot(&self) -> BTreeSet<NodeId> {
         self.select(PeerLinks::is_sending_snapshot)
