@@ -191,17 +191,20 @@ class LastAddresses(NameCase):
 
         def first_after_lookups(*hosts):
             self.addresses = {host: [self.server.server.server_address] for host in hosts}
+            router.retry_resolving_names()
             client._transport.look_up(router.nodes)
             wait_for_client_threads()
-            return router.nodes_for_call()[0]
+            return router.nodes_for_call()[0][0]
 
         self.assertEqual(first_after_lookups("a.invalid", "b.invalid", "c.invalid"), learned)
         self.assertEqual(first_after_lookups(), learned)
         self.assertEqual(first_after_lookups("c.invalid"), other)
+        self.assertEqual(router.nodes_for_call()[0][0], learned)
         self.assertEqual(first_after_lookups("a.invalid", "c.invalid"), NODE)
         self.fault = self.hang
+        router.retry_resolving_names()
         client._transport.look_up([NODE])
-        self.assertEqual(router.nodes_for_call()[0], other)
+        self.assertEqual(router.nodes_for_call()[0][0], other)
 
     def test_attempt_that_is_given_up_during_its_lookup_names_dns(self):
         self.fault = self.hang

@@ -223,12 +223,12 @@ class Confirmation(ClusterCase):
 
         failure = self.attempt(client)
         self.assertRegex(str(failure.to_error()), "another cluster.*DNS has not confirmed.*not known")
-        self.assertEqual((failure.unknown, client._router.nodes_for_call()[0]), (False, member))
+        self.assertEqual((failure.unknown, client._router.nodes_for_call()[0][0]), (False, member))
 
         self.answer(client, restored)
-        self.assertEqual(client._router.nodes_for_call()[0], NODE)
+        self.assertEqual(client._router.nodes_for_call()[0][0], NODE)
         self.assertEqual(self.attempt(client).body["cluster"], OTHER)
-        self.assertEqual(client._router.nodes_for_call()[0], member)
+        self.assertEqual(client._router.nodes_for_call()[0][0], member)
 
     def test_other_result_ends_the_refusals_so_that_the_next_needs_a_new_lookup(self):
         client = self.used_client(self.deny)

@@ -3,6 +3,7 @@
 import itertools
 import socket
 import ssl
+import threading
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -25,6 +26,18 @@ class WebServer(Proxy):
 
     def own_page(self, route: str) -> Page:
         return PAGES[self.target]
+
+
+class Frozen(Proxy):
+    """Reads each request, and responds to none. `target` is an event that releases them."""
+
+    def own_page(self, route: str) -> Page:
+        self.target.wait()
+        raise ConnectionAbortedError
+
+    def stop(self) -> None:
+        self.target.set()
+        super().stop()
 
 
 class Balancer(Proxy):
@@ -101,6 +114,8 @@ class Addresses:
             return Balancer(self.case, self.foreign, itertools.cycle([targets[each] for each in occupant]), *address)
         if occupant in PAGES:
             return WebServer(self.case, self.foreign, occupant, *address)
+        if occupant == "frozen":
+            return Frozen(self.case, self.foreign, threading.Event(), *address)
         if occupant == "wrong_certificate":
             network = Network(self.case, [], None, None)
             network.tls = self.authority.server_context("elsewhere.test")

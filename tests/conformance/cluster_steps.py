@@ -114,6 +114,17 @@ class ClusterSteps:
             self.run.do_heal()
         return bool(self.addresses.foreign.routes)
 
+    def lease_reaches_other(self) -> bool:
+        routes = self.addresses.foreign.routes
+        before = routes["leases"]
+        self.addresses.disconnect()
+        self.do_granted_by("original")
+        return routes["leases"] > before
+
+    def do_tries_and_returns(self) -> None:
+        wait_until(self.lease_reaches_other)
+        wait_until(lambda: not self.lease_reaches_other())
+
     def do_changed_nothing(self) -> None:
         routes = self.addresses.foreign.routes
         assert set(routes) <= {"cluster", "livez"}, f"the other cluster has received {dict(routes)}"

@@ -148,6 +148,7 @@ class Discovery:
 
     async def refresh(self) -> None:
         """Updates the member list, or repeats an inconclusive check. A failure leaves the node list unchanged."""
+        self._router.retry_resolving_names()
         try:
             if self.is_checked and not self._is_confirmed:
                 await self.check(Deadline(now() + self._call_seconds()), in_background=True)

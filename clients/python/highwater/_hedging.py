@@ -28,7 +28,9 @@ Send = Callable[[Attempt, Deadline, Collection[str]], Coroutine[Any, Any, Result
 
 async def run_call(router: Router, send: Send, request: Request, deadline: Deadline, failures: list[Failure]) -> Response:
     """Returns the response or raises the call's error. It appends each attempt that does not succeed to `failures`."""
-    call = HedgedCall(router, send, request, router.nodes_for_call(), deadline, failures)
+    nodes, chosen_by_dns = router.nodes_for_call()
+    call = HedgedCall(router, send, request, nodes, deadline, failures)
+    call.chosen_by_dns = chosen_by_dns
     result = await call.run()
     if isinstance(result, Response):
         router.prefer(call.winner)
@@ -59,6 +61,8 @@ class HedgedCall:
         self._passed_addresses: set[tuple[str, Address | None]] = set()
         self._retry_slot: float | None = None  # the next attempt's reservation in the client's retry budget
         self._rejection: Failure | None = None  # after it, no attempt starts
+        #: The first node, if it replaces the one that served the last call.
+        self.chosen_by_dns: str | None = None
         #: The node that returned the successful response.
         self.winner: str | None = None
 
@@ -161,9 +165,11 @@ class HedgedCall:
         log(logging.DEBUG, "%s %s failed: %s", request.method, request.path, failure.text)
         if self._is_too_large(failure):
             return failure._replace(final=True)
+        # The node that served the last call may still accept the token.
+        is_detour = attempt.node == self.chosen_by_dns and attempt.node not in self._backoffs
         if failure.is_unauthenticated and await self._router.has_new_token(attempt):
             self._not_before[attempt.node] = _UNTRIED
-        elif not failure.final:
+        elif not failure.final or (failure.is_unauthenticated and is_detour):
             self._back_off(attempt.node, failure)
         elif request.method == "GET":
             return failure

@@ -51,14 +51,15 @@ class OtherClusterGuard:
         address = await self._address_to_follow(attempt, deadline, failed_nodes)
         if address is None:
             return refusal
-        if self._fence.pinned is None:
+        is_kept = isinstance(result, Response) and address == attempt.address
+        if self._fence.pinned is None and not is_kept:
             attempt.cluster = None
             attempt.destination = Resolution([address])
             attempt.dns_error = None
             return await self._router.send(attempt)
         if isinstance(result, Failure) and result.is_other_cluster:
             raise self._fence.pin_error(attempt.node)
-        return result  # of an older node, which the fence or the retry loop rejects
+        return result  # of an older node, about which the fence or the retry loop decides
 
     async def send_check(self, attempt: Attempt, _deadline: Deadline, _failed_nodes: Collection[str]) -> Result:
         """Sends a request of the node list check, which names no cluster because it must learn each node's."""
@@ -159,7 +160,10 @@ class OtherClusterGuard:
                 statuses.start(node)
             while ended := await statuses.next_result():
                 attempt, result = ended
-                if still_runs(result, refused.cluster, has_failed=attempt.node in failed):
+                has_refused = (attempt.node, attempt.address) == (refused.node, refused.address)
+                # An older node of the other cluster applies its own limits.
+                is_evidence = not (has_refused and _is_limited(result))
+                if is_evidence and still_runs(result, refused.cluster, has_failed=attempt.node in failed):
                     return None
                 if attempt.node == refused.node and attempt.address and _is_http_response(result):
                     responsive.append(attempt.address)
@@ -236,11 +240,15 @@ def still_runs(result: Result, cluster: str | None, has_failed: bool) -> bool:
     """Whether the result of a status request shows that `cluster` runs. `has_failed` means the call, at that URL."""
     if isinstance(result, Response):
         return result.body.get("cluster") == cluster and _has_quorum(result.body)
-    if result.problem.get("code") in ("quota", "overloaded"):
+    if _is_limited(result):
         return True
     is_rejection = 300 <= result.status < 500 or (result.final and not result.is_other_cluster)
     # The URL may be a proxy that forwards only leases, so only an attempt can show where it leads.
     return is_rejection and not has_failed
+
+
+def _is_limited(result: Result) -> bool:
+    return isinstance(result, Failure) and result.problem.get("code") in ("quota", "overloaded")
 
 
 def _has_quorum(status: Mapping[str, Any]) -> bool:

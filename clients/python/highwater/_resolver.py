@@ -74,6 +74,8 @@ class Resolver:
         self._nodes = nodes
         self._names: dict[str, _Name] = {}
         self._refusals: dict[str, Instant] = {}  # the time of each URL's first refusal that DNS has not confirmed
+        #: The URLs at which a call has started because their names resolve. Each refresh of the members clears them.
+        self.tried: set[str] = set()
 
     def look_up(self, nodes: Sequence[str]) -> None:
         for node in nodes:
@@ -134,7 +136,8 @@ class Resolver:
         if name is not None and name.has_failed and nodes[0] not in listed:
             for node in listed + nodes:
                 name = self._names.get(node)
-                if name is not None and node in nodes and name.resolves():
+                if name is not None and node in nodes and node not in self.tried and name.resolves():
+                    self.tried.add(node)
                     return node
         return nodes[0]
 

@@ -38,11 +38,15 @@ class Router:
         self._fork = fork
         self._retry_slot = 0.0
 
-    def nodes_for_call(self) -> list[str]:
-        """Returns the nodes in the order in which a new call tries them."""
+    def nodes_for_call(self) -> tuple[list[str], str | None]:
+        """Returns the nodes in the order in which a new call tries them, and the first one if DNS has chosen it."""
         nodes = [node for node in self.nodes if node not in self.skipped] or self.nodes
         first = self._resolver.first_node(nodes, self.listed)
-        return nodes if first == nodes[0] else sorted(nodes, key=lambda node: node != first)
+        return (nodes, None) if first == nodes[0] else (sorted(nodes, key=lambda node: node != first), first)
+
+    def retry_resolving_names(self) -> None:
+        """Lets DNS move another call to each node."""
+        self._resolver.tried.clear()
 
     def create_race(self) -> Race:
         return self._scheduler.create_race()
