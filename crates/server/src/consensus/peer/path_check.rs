@@ -24,14 +24,11 @@ use tokio::time::{sleep, timeout};
 use super::channel::Channel;
 use super::frame::{Connection, padded_ping};
 
-/// The shortest time between checks.
-const INTERVAL_MIN: Duration = Duration::from_secs(2);
-/// The longest time between checks, which applies to jumbo frames. The status needs about 4 s more,
+/// The time between checks. It is the same for jumbo frames, because the status needs up to 5 s more
 /// and must show a fault within 10 s.
-/// Test: `check_repeats_at_an_interval_for_its_size_unless_it_is_requested`.
-const INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// The traffic that gives a check every 4 s on Ethernet, in each direction.
-const BYTES_PER_SECOND: u32 = 360;
+const INTERVAL: Duration = Duration::from_secs(4);
+/// The time between checks that are requested.
+const REQUESTED_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The check of one connection.
 #[derive(Debug)]
@@ -66,12 +63,10 @@ impl PathCheck {
 
     /// Repeats the check. A lost packet blocks the channel, which then closes for its silence.
     pub(super) async fn repeat(&self, channel: &Channel, request: &Notify) -> Infallible {
-        let bytes = u32::try_from(self.ping.len()).unwrap_or(u32::MAX);
-        let interval = INTERVAL_MAX.min(Duration::from_secs(1) * bytes / BYTES_PER_SECOND);
         loop {
-            sleep(INTERVAL_MIN).await;
+            sleep(REQUESTED_INTERVAL).await;
             // Check after either a request or the timeout.
-            drop(timeout(interval.saturating_sub(INTERVAL_MIN), request.notified()).await);
+            drop(timeout(INTERVAL - REQUESTED_INTERVAL, request.notified()).await);
             channel.send_ping(self.ping.clone());
         }
     }
@@ -88,11 +83,10 @@ mod tests {
     use crate::host::Socket;
 
     #[tokio::test(start_paused = true)]
-    async fn check_repeats_at_an_interval_for_its_size_unless_it_is_requested() {
+    async fn check_of_any_size_repeats_sooner_if_it_is_requested() {
         let cases = [
             (1_448, false, 4),
-            (8_948, false, 5),
-            (500, false, 2),
+            (8_948, false, 4),
             (1_448, true, 2),
             (8_948, true, 2),
         ];
