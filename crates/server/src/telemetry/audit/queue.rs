@@ -62,6 +62,8 @@ struct Health {
     background_syncs: Arc<Activity>,
     /// The error of the latest write with its fix, or `None` if that write succeeded.
     failure: Mutex<Option<String>>,
+    /// The latest error since the previous check. A nearly full volume accepts some of the writes.
+    unchecked_failure: Mutex<Option<String>>,
 }
 
 #[derive(Debug)]
@@ -150,7 +152,8 @@ impl<T: LogRecord> Queue<T> {
                     T::NAME
                 )
             } else {
-                health.failure.lock().ignore_poison().clone()?
+                let unchecked = health.unchecked_failure.lock().ignore_poison().take();
+                unchecked.or_else(|| health.failure.lock().ignore_poison().clone())?
             };
             let name = T::NAME.replace('-', " ");
             Some(format!("the {name} is not being written: {cause}"))
@@ -314,6 +317,7 @@ impl<T: LogRecord> Writer<T> {
             tracing::error!(%error, log = T::NAME, "cannot write log record");
         }
         let failure = format!("{error}; {}", advice_for(error));
+        *self.health.unchecked_failure.lock().ignore_poison() = Some(failure.clone());
         *self.health.failure.lock().ignore_poison() = Some(failure);
     }
 }
@@ -327,4 +331,45 @@ struct Chunk {
     waiters: Vec<oneshot::Sender<()>>,
     /// Whether the size limit ended the chunk, so that more entries may be queued.
     is_full: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A record whose write has this result.
+    struct Line(Result<(), io::ErrorKind>);
+
+    impl LogRecord for Line {
+        const NAME: &'static str = "test-log";
+
+        fn write_lines(&self, text: &mut Vec<u8>, _at: SystemTime) -> io::Result<()> {
+            text.push(b'\n');
+            Ok(self.0?)
+        }
+
+        fn write_gap(_: &mut Vec<u8>, _: SystemTime, _: u64, _: u64) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn after_append(_file: &mut RotatingFile) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn next_check_finds_a_failure_although_a_write_has_succeeded_since() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = RotatingFile::open(&directory.path().join("log")).unwrap();
+        let (queue, mut writer) = Queue::new(1, file);
+        let mut check = queue.problem_check();
+
+        for result in [Err(io::ErrorKind::StorageFull), Ok(())] {
+            queue.push(Line(result));
+            writer.write_queued();
+        }
+
+        assert!(check().is_some());
+        assert_eq!(check(), None);
+    }
 }
