@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use highwater_common::wire::{HealthBody, HealthProblemKind, HealthVerdict};
+use highwater_common::wire::{HealthBody, HealthVerdict};
 
 use super::headroom::{self, Headroom, Overview};
 use super::{Caller, Permission, Service, ServiceError, ServiceHandle, bulk};
@@ -12,7 +12,6 @@ use crate::host;
 use crate::store::DiskState;
 use crate::table::Table;
 use crate::telemetry::metrics::{GaugeSet, Label, TextFormat};
-use crate::types::NodeId;
 
 /// The approximate number of lines in the metrics.
 const LINES: usize = 512;
@@ -39,7 +38,7 @@ impl ServiceHandle {
         let consensus = service.map(|service| &service.consensus);
         let health = service.and_then(Service::known_health);
         add_health_gauges(&mut gauges, health.as_ref());
-        add_raft_gauges(&mut gauges, consensus, health.as_ref());
+        add_raft_gauges(&mut gauges, consensus);
         add_store_gauges(&mut gauges, consensus);
         add_clock_gauge(&mut gauges, consensus);
         add_table_gauges(&mut gauges, service);
@@ -67,11 +66,7 @@ fn add_health_gauges(gauges: &mut GaugeSet, health: Option<&HealthBody>) {
     );
 }
 
-fn add_raft_gauges(
-    gauges: &mut GaugeSet,
-    consensus: Option<&Consensus>,
-    health: Option<&HealthBody>,
-) {
+fn add_raft_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {
     let progress = consensus.map(|consensus| consensus.monitor.progress());
     let progress = progress.as_ref();
     let count = |read: fn(&Progress) -> u64| progress.map(|progress| float(read(progress)));
@@ -118,35 +113,22 @@ fn add_raft_gauges(
         peers.clone().map(|(id, peer)| {
             let role = if peer.is_voter { "follower" } else { "learner" };
             let labels: Vec<Label> = vec![("peer", id.to_string()), ("role", role.to_owned())];
-            (labels, *id, peer)
+            (labels, peer)
         })
     };
     gauges.add_labeled(
         "peer_lag_entries",
         "Log entries that a peer is missing, reported by the leader",
-        peers().map(|(labels, _, peer)| (labels, float(peer.lag))),
+        peers().map(|(labels, peer)| (labels, float(peer.lag))),
     );
     gauges.add_labeled(
         "peer_answers",
         "1 if a peer responded within the election timeout and neither its disk nor its replication is stalled, otherwise 0",
-        peers().map(|(labels, id, peer)| {
-            let is_stalled = health.is_some_and(|health| is_stalled(id, health));
+        peers().map(|(labels, peer)| {
             let is_heard = timing.is_some_and(|timing| peer.is_heard_within(timing.election_max()));
-            (labels, (is_heard && !is_stalled).into())
+            (labels, (is_heard && !peer.is_stalled).into())
         }),
     );
-}
-
-/// Returns whether the verdict names a stall of this member's disk or replication.
-fn is_stalled(id: NodeId, health: &HealthBody) -> bool {
-    let mut problems = health
-        .problems
-        .iter()
-        .filter(|it| it.node == Some(id.get()));
-    problems.any(|problem| {
-        problem.is(HealthProblemKind::DiskStalled)
-            || problem.is(HealthProblemKind::ReplicationStalled)
-    })
 }
 
 fn add_store_gauges(gauges: &mut GaugeSet, consensus: Option<&Consensus>) {

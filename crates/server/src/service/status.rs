@@ -40,11 +40,12 @@ impl ServiceHandle {
 }
 
 impl Service {
-    /// Returns the verdict on what this node already knows, or `None` if it has halted.
+    /// Returns the verdict on what this node already knows, or `None` if it has halted or has
+    /// yet to poll a new leader.
     pub(super) fn known_health(&self) -> Option<HealthBody> {
         self.check_history().ok()?;
         let monitor = &self.consensus.monitor;
-        let status = self.describe_cluster(&monitor.known_view(), monitor.known_tls_failures());
+        let status = self.describe_cluster(&monitor.known_view()?, monitor.known_tls_failures());
         status.health
     }
 

@@ -18,6 +18,8 @@ use super::{transport, workers};
 const SMALL_MTU: usize = 1_400;
 /// A limit that only a large entry exceeds. It stands for any cause that no check detects.
 const HIDDEN_LIMIT: usize = 3_000;
+/// A limit that heartbeats pass, and status replies do not.
+const HEARTBEAT_LIMIT: usize = 150;
 /// Longer than a leader takes to detect a stall and to give way.
 const GIVE_WAY_TIME: Duration = Duration::from_secs(8);
 /// Longer than a node takes to report a stall or a failed path.
@@ -162,6 +164,24 @@ fn follower_that_acknowledges_no_entries_is_unavailable_until_it_does() {
             200
         );
         assert_eq!(cluster.leadership(), leadership);
+    });
+}
+
+#[test]
+#[ignore = "slow: run scripts/test-faults"]
+fn follower_that_acknowledges_only_heartbeats_does_not_answer() {
+    run_seeded(|| {
+        let mut cluster = Cluster::start(3, name);
+        let leader = cluster.leader();
+        let stalled = followers(&cluster, 3)[0];
+
+        limit_packets(&[leader], &[stalled], HEARTBEAT_LIMIT);
+        propose_large_entry(&mut cluster);
+        cluster.run_idle_ms(REPORT_MS);
+
+        let (_, metrics) = request(&mut cluster, leader, Method::GET, "/metrics");
+        let line = format!("highwater_peer_answers{{peer=\"{stalled}\",role=\"follower\"}} 0");
+        assert!(metrics.contains(&line), "{metrics}");
     });
 }
 

@@ -23,8 +23,10 @@ pub(super) struct LastKnown {
     statuses: BTreeMap<NodeId, NodeStatus>,
     /// The members that replied to the latest poll.
     replied: BTreeSet<NodeId>,
-    /// The report of the leader with its id, if the latest poll received one.
-    report: Option<(NodeId, LeaderReport)>,
+    /// The remote leader that a poll has last asked for its report.
+    leader: Option<NodeId>,
+    /// That leader's report, if the poll received it.
+    report: Option<LeaderReport>,
 }
 
 impl LastKnown {
@@ -40,13 +42,13 @@ impl LastKnown {
         }
     }
 
-    pub(super) fn record_report(&mut self, report: Option<(NodeId, LeaderReport)>) {
+    pub(super) fn record_report(&mut self, leader: NodeId, report: Option<LeaderReport>) {
+        self.leader = Some(leader);
         self.report = report;
     }
 
     fn report_of(&self, leader: NodeId) -> Option<LeaderReport> {
-        let (_, report) = self.report.as_ref().filter(|(id, _)| *id == leader)?;
-        Some(report.clone())
+        self.report.clone().filter(|_| self.leader == Some(leader))
     }
 
     /// Marks these members as late, unless they have never reported a status.
@@ -65,8 +67,14 @@ impl Monitor {
         self.last_known.lock().ignore_poison()
     }
 
-    /// Returns the view of the cluster that needs no query.
-    pub(crate) fn known_view(&self) -> ClusterView {
+    /// Returns the view of the cluster that needs no query, or `None` if no poll has asked the
+    /// present leader yet.
+    pub(crate) fn known_view(&self) -> Option<ClusterView> {
+        if let Leader::Remote(leader, _) = self.handle.leader()
+            && self.last_known().leader != Some(leader)
+        {
+            return None;
+        }
         let mut view = self.polled_view();
         self.add_progress(&mut view);
         if view.leader.is_some() {
@@ -75,7 +83,7 @@ impl Monitor {
             self.excuse_late_leader(&mut view);
         }
         self.add_connection_failures(&mut view);
-        view
+        Some(view)
     }
 
     /// Returns the members with their replies to the latest poll, if they are still connected.

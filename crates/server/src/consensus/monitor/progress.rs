@@ -35,6 +35,8 @@ pub(crate) struct PeerProgress {
     pub(crate) lag: u64,
     /// Whether the member is a voter.
     pub(crate) is_voter: bool,
+    /// Whether the member's disk or replication is stalled, also if it has another failure.
+    pub(crate) is_stalled: bool,
     /// The age of the latest heartbeat that the member has acknowledged.
     heartbeat_age: Option<Duration>,
 }
@@ -57,6 +59,8 @@ impl Monitor {
 
     /// Returns this node's Raft progress.
     pub(crate) fn progress(&self) -> Progress {
+        let stalled_disks = self.handle.replication_watch().stalled_disks();
+        let stalled = &self.handle.replication().stalled | &stalled_disks;
         let is_replaced = self.handle.later_leader().is_some();
         let metrics = self.handle.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -77,6 +81,7 @@ impl Monitor {
             let peer = PeerProgress {
                 lag: last.saturating_sub(matched(&id).unwrap_or(0)),
                 is_voter: members.voter_ids().any(|voter| voter == id),
+                is_stalled: stalled.contains(&id),
                 heartbeat_age: heartbeat_age(&id),
             };
             (id, peer)

@@ -98,8 +98,7 @@ impl Monitor {
                     Some(status) => self.report_of(id, &member, status, deadline).await,
                     None => None,
                 };
-                let known = report.clone().map(|report| (id, report));
-                self.last_known().record_report(known);
+                self.last_known().record_report(id, report.clone());
                 report
             }
             Leader::Unknown => None,
