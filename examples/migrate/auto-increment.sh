@@ -265,7 +265,7 @@ require_own_plan() {
     for i in "${!shards[@]}"; do
         ((extent_first[i] != bands_first || extent_last[i] != plan_last)) || return 0
     done
-    fail "the migration of $name has begun, but no listed shard has one of its bands: check HIGHWATER_URL, and list every shard; for another application's table, choose another name with --sequence; for a rehearsal, use a separate cluster; only if every shard of that migration was rewound or replaced, pass --removed $known_shards"
+    fail "the migration of $name has begun, but no listed shard has one of its bands: check HIGHWATER_URL, and list every shard; for another application's table, choose another name with --sequence; for a rehearsal, use a separate cluster; only if every shard of that migration was rewound, replaced or retired, pass --removed $known_shards"
 }
 
 # Reads the shards, and then the cluster, so that the sequence's mark covers every id that was read.

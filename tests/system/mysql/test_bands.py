@@ -373,6 +373,18 @@ class Recipe(Shards):
         self.follow(REJECT, FINISH, RETIRE)
         self.assertGreater(self.lease(), BANDS[-1][-1])
 
+    def test_retired_shards_finish_again_after_a_restore_of_the_cluster(self):
+        self.follow(BEGIN)
+        self.back_up_cluster()
+        self.follow(REJECT, FINISH, RETIRE)
+        self.restore_cluster()
+
+        (option,) = re.findall(r"or retired, pass (--removed \d+)", self.shell(FINISH[0], succeeds=False))
+        self.shell(f"{FINISH[0]} {option}")
+
+        self.follow(CHECK)
+        self.assertGreater(self.lease(), BANDS[-1][-1])
+
     def test_first_begin_works_during_a_pending_restore(self):
         self.back_up_cluster()
         self.restore_cluster()
