@@ -247,7 +247,8 @@ impl Group<'_> {
         if self.parts.iter().any(Part::knows_sequence) {
             return Ok(None);
         }
-        let has_other_shards = max_lease::is_from_convert(&settings_of(found), granted_id(found));
+        let has_other_shards =
+            max_lease::is_from_convert(&settings_of(found), granted_id(found), self);
         // Those shards can neither record the listed ones, nor give up the ids that these have stored.
         let unlisted = has_other_shards.then(|| {
             Finding::new(

@@ -5,7 +5,7 @@
 
 use highwater_common::sequence::Settings;
 
-use crate::postgres::decide::group::INTEGER_MAX;
+use crate::postgres::decide::group::{Group, INTEGER_MAX};
 use crate::postgres::state::record::SharedSettings;
 
 /// The value for a wide key, and for every key before release 0.9.0. One lease fills a reserve, so this
@@ -23,22 +23,12 @@ pub(super) fn for_ids(ids: u64) -> u64 {
     (ids / NARROW_DIVISOR).clamp(default + 1, LARGEST)
 }
 
-/// Returns whether `convert` has created the sequence, whose mark has reached `granted_id`.
-pub(super) fn is_from_convert(settings: &SharedSettings, granted_id: Option<u64>) -> bool {
-    has_given_value(settings) || (granted_id.is_some() && is_small_key_of_0_9_0(settings))
-}
-
-/// Release 0.9.0 gave a key with few ids the default. Unlike a plain import, it started the sequence
-/// above the stored ids. An import with a margin does that too, but leaves the mark below the start.
-fn is_small_key_of_0_9_0(settings: &SharedSettings) -> bool {
-    let default = u64::from(Settings::MAX_LEASE_DEFAULT.get());
-    let ids = settings.max_value / settings.increment;
-    settings.max_lease == default
-        && ids / NARROW_DIVISOR <= default
-        && settings.start > settings.increment
-}
-
-fn has_given_value(settings: &SharedSettings) -> bool {
+/// Returns whether `convert` has created the sequence, which the keys of `group` would join.
+pub(super) fn is_from_convert(
+    settings: &SharedSettings,
+    granted_id: Option<u64>,
+    group: &Group<'_>,
+) -> bool {
     let for_maximum = |max_value: u64| for_ids(max_value / settings.increment);
     // A key keeps its value when it is widened.
     let given = [
@@ -47,6 +37,20 @@ fn has_given_value(settings: &SharedSettings) -> bool {
         for_maximum(INTEGER_MAX),
         for_maximum(settings.max_value),
     ];
+    // An operator may choose the other values too. Release 0.9.0 protected them only in a used sequence.
+    let is_upgraded = (settings.max_value, settings.max_lease) == (INTEGER_MAX, UPGRADED_INTEGER);
     given.contains(&settings.max_lease)
-        || (settings.max_value, settings.max_lease) == (INTEGER_MAX, UPGRADED_INTEGER)
+        || (granted_id.is_some() && (is_upgraded || is_small_key_of_0_9_0(settings, group)))
+}
+
+/// Release 0.9.0 gave a key with few ids the default, and started the sequence above the stored ids. A
+/// plain import starts at the first value or as the local sequence does.
+fn is_small_key_of_0_9_0(settings: &SharedSettings, group: &Group<'_>) -> bool {
+    let default = u64::from(Settings::MAX_LEASE_DEFAULT.get());
+    let ids = settings.max_value / settings.increment;
+    let mut starts = group.locals().map(|(_, local)| local.sequence.start);
+    settings.max_lease == default
+        && ids / NARROW_DIVISOR <= default
+        && settings.start > settings.increment
+        && !starts.any(|start| u64::try_from(start) == Ok(settings.start))
 }

@@ -2,6 +2,8 @@
 //!
 //! The rules are those of "Sequence names" in docs/reference/shards.md.
 
+use std::collections::BTreeMap;
+
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::group::{Group, Local, Part, Scope};
 use crate::postgres::decide::rules::STAGING;
@@ -22,8 +24,11 @@ impl Group<'_> {
         let Some(prefix) = &wanted.prefix else {
             return Ok(None);
         };
-        // A pipeline repeats its prefix in every run.
-        if prefix == recorded(self.surveys) || self.name.as_str().starts_with(prefix) {
+        // A pipeline repeats its prefixes in every run.
+        let records = self.surveys.iter().map(|survey| &survey.records.sequences);
+        let names = records.flat_map(BTreeMap::keys).map(String::as_str);
+        let mut names = names.chain([self.name.as_str()]);
+        if prefix == recorded(self.surveys) || names.any(|name| name.starts_with(prefix)) {
             return Ok(None);
         }
         let mut converted = self

@@ -96,11 +96,9 @@ impl Sizes {
 
         let is_exempt = group.is_only_table && requested.is_some();
         if !is_exempt && sizes.total(group) > room.budget() {
-            // A size that does not fit was meant for a wider key, so it is no reason to spend the budget.
-            let share = room.budget() / (sizes.all(group).count() as u64).max(1);
-            let largest = room.usual_size().min(share);
-            warnings.extend(room.reduction_warning(&sizes, largest));
-            sizes.change(|size| size.min(largest));
+            let wanted = sizes.largest(group);
+            sizes.reduce(&room);
+            warnings.extend(room.reduction_warning(&sizes, wanted));
         }
         sizes.change(|size| size.max(room.smallest_size()));
         sizes.moved.retain(|id, size| outgrown.get(id) < Some(size));
@@ -123,6 +121,24 @@ impl Sizes {
 
     pub(crate) fn total(&self, group: &Group<'_>) -> u64 {
         self.all(group).fold(0, u64::saturating_add)
+    }
+
+    fn largest(&self, group: &Group<'_>) -> u64 {
+        self.all(group).max().unwrap_or(0)
+    }
+
+    /// Fits the sizes into the budget. A size that does not fit may be meant for a wider key, so it
+    /// enlarges no range beyond the usual size. A shard may need a size that it already has.
+    fn reduce(&mut self, room: &Room<'_>) {
+        let group = room.group;
+        let share = room.budget() / (self.all(group).count() as u64).max(1);
+        let limit = |present: u64| room.usual_size().max(present).min(share);
+        for (part, local) in group.locals() {
+            if let Some(size) = self.moved.get_mut(&part.id_of(local)) {
+                *size = limit(local.range.map_or(0, |range| range.size)).min(*size);
+            }
+        }
+        self.restored = limit(0).min(self.restored);
     }
 
     fn change(&mut self, new_size: impl Fn(u64) -> u64) {
@@ -195,7 +211,7 @@ impl<'a> Room<'a> {
             group.name,
             self.remaining(),
             sizes.all(group).count(),
-            sizes.all(group).max().unwrap_or(0)
+            sizes.largest(group)
         );
         what.extend(
             self.reference
@@ -204,9 +220,9 @@ impl<'a> Room<'a> {
         Err(Finding::new(what, hint))
     }
 
-    /// Returns a warning if a size that the operator has chosen becomes `largest`.
-    fn reduction_warning(&self, sizes: &Sizes, largest: u64) -> Option<Finding> {
-        let size = sizes.all(self.group).max()?;
+    /// Returns a warning if the operator has chosen `size`, which the reduced `sizes` replace.
+    fn reduction_warning(&self, sizes: &Sizes, size: u64) -> Option<Finding> {
+        let largest = sizes.largest(self.group);
         let subject = sizes.requested.map_or("the earlier --range", |_| "--range");
         (sizes.requested.is_some() || size > self.usual_size()).then(|| {
             Finding::new(

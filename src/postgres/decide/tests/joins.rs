@@ -151,10 +151,19 @@ fn sequences_of_each_release_are_recognized_by_their_max_lease() {
 }
 
 #[test]
+fn unused_sequence_with_the_max_lease_of_an_upgraded_one_needs_no_join() {
+    let mut model = newcomer(INTEGER, History::Prepared(0), 5_000);
+    model.shared.as_mut().unwrap().0.max_lease = 10_000_000;
+
+    assert_eq!(verdict(&model, &native()), Verdict::Passes);
+}
+
+#[test]
 fn small_key_of_release_0_9_0_is_recognized_by_its_start() {
     let cases = [
         ("a plain import", SMALLINT, 1, 4_000, false),
         ("an import with a margin", SMALLINT, 3_295, 3_294, false),
+        ("an import of START 100", SMALLINT, 100, 4_000, false),
         ("a larger key", 200_000_200, 3_295, 4_000, false),
         ("0.9.0", SMALLINT, 3_295, 4_000, true),
         ("0.9.0", 200_000_000, 3_295, 4_000, true),
@@ -162,6 +171,7 @@ fn small_key_of_release_0_9_0_is_recognized_by_its_start() {
     for (origin, max_value, start, mark, needs_join) in cases {
         let mut model = newcomer(max_value, History::Prepared(mark), 5_000);
         model.shared.as_mut().unwrap().0.start = start;
+        model.start = 100;
 
         let fails = verdict(&model, &native()) == Verdict::Fails;
 

@@ -51,12 +51,16 @@ pub(super) struct Model {
     pub(super) shards: Vec<Shard>,
     pub(super) column_max: u64,
     pub(super) reference_max: Option<u64>,
+    /// The `START` of the local sequences.
+    pub(super) start: i64,
     /// `None` if the cluster lacks the sequence.
     pub(super) shared: Option<(SharedSettings, u64)>,
     /// Whether a worker has leased from the sequence.
     pub(super) has_leases: bool,
     /// The prefix that the shards have recorded.
     pub(super) prefix: String,
+    /// The shared sequence of another converted table.
+    pub(super) other_sequence: Option<&'static str>,
 }
 
 pub(super) fn native() -> Wanted {
@@ -85,9 +89,11 @@ impl Model {
             shards: Vec::new(),
             column_max,
             reference_max: None,
+            start: 1,
             shared: None,
             has_leases: false,
             prefix: String::new(),
+            other_sequence: None,
         };
         for &count in schemas {
             model.add_shard(count);
@@ -266,6 +272,7 @@ impl Model {
                 oid: table.sequence_oid,
                 min_value: min.try_into().unwrap(),
                 max_value: max.try_into().unwrap(),
+                start: self.start,
                 increment: 1,
                 ..LocalSequence::default()
             };
@@ -298,6 +305,8 @@ impl Model {
             .sequences
             .extend(record.map(|record| (NAME.to_owned(), record)));
         survey.match_records(&Default::default());
+        let other = self.other_sequence.map(str::to_owned);
+        (survey.records.sequences).extend(other.map(|name| (name, SequenceRecord::default())));
         survey
     }
 

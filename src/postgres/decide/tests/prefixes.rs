@@ -37,6 +37,16 @@ fn repeated_prefix_passes_after_any_event() {
 }
 
 #[test]
+fn prefix_of_another_converted_table_passes_at_new_addresses() {
+    let mut model = Model::converted(INTEGER, &[1, 1]);
+    model.prefix = "shop.".to_owned();
+    model.other_sequence = Some("billing.invoices_id_seq");
+    clone_all(&mut model);
+
+    assert!(!warnings(&model.run(&prefixed()).unwrap()).contains("--prefix"));
+}
+
+#[test]
 fn new_prefix_gets_a_warning_if_an_original_is_listed() {
     let events: [Event; 3] = [
         |_| {},

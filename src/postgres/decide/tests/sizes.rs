@@ -95,6 +95,24 @@ fn chosen_size_applies_to_its_own_renewals_and_enlarges_no_other_range() {
 }
 
 #[test]
+fn renewal_that_exceeds_the_budget_keeps_as_much_of_a_chosen_size_as_fits() {
+    for repeated in [0, 250_000_000] {
+        let mut model = Model::new(INTEGER, &[1, 1]);
+        model.run(&range_of(250_000_000, &["orders"])).unwrap();
+        let share = (INTEGER - model.mark() - 1) / 8;
+        let renewal = Wanted {
+            renews: true,
+            ..range_of(repeated, &[])
+        };
+
+        let text = warnings(&model.run(&renewal).unwrap());
+
+        assert_eq!(model.sizes(), [share; 2]);
+        assert!(text.contains(&format!("is reduced to {share}")), "{text}");
+    }
+}
+
+#[test]
 fn new_shard_inherits_a_smaller_size() {
     let mut model = Model::new(BIGINT, &[1]);
     model.run(&range_of(1_000_000, &[])).unwrap();
