@@ -46,6 +46,8 @@ struct Call<'a> {
     attempts: u32,
     /// The node of the newest attempt, until that attempt ends or is hedged.
     awaited: Option<Candidate<'a>>,
+    /// The first node, if it replaces the one that served the last call.
+    chosen_by_dns: Option<&'a NodeUrl>,
     /// The time before which the client's retry limiter allows no attempt.
     paced_until: Instant,
     failed_attempts: FailedAttempts,
@@ -90,7 +92,7 @@ impl Client {
             Box::pin(self.check_cluster(deadline)).await?;
         }
         let known = shared.nodes.usable();
-        self.prefer_answers_from_dns(&known);
+        let chosen_by_dns = self.prefer_answers_from_dns(&known);
         let checked = CheckedAddresses::default();
         let mut call = Call {
             client: self,
@@ -101,6 +103,7 @@ impl Client {
             in_flight: InFlight::new(self.deadline),
             attempts: 0,
             awaited: None,
+            chosen_by_dns,
             paced_until: began,
             failed_attempts: FailedAttempts::default(),
             no_change: None,
@@ -109,22 +112,23 @@ impl Client {
     }
 
     /// Starts the next call at the node to which DNS points, so that the client leaves the old
-    /// cluster after a switch.
-    fn prefer_answers_from_dns(&self, known: &NodeList) {
+    /// cluster after a switch. Returns that node, unless the call would start there anyway.
+    fn prefer_answers_from_dns<'a>(&self, known: &'a NodeList) -> Option<&'a NodeUrl> {
         let Shared {
             nodes, resolver, ..
         } = self.shared();
         let is_confirmed =
             |node: &&NodeUrl| resolver.has_late_confirmation(node) && nodes.is_configured(node);
         let first = nodes.preferred(known);
-        if let Some(confirmed) = known.iter().find(is_confirmed) {
-            nodes.prefer(confirmed);
-        } else if resolver.has_failed(first.host())
-            && !nodes.is_configured(first)
-            && let Some(resolving) = known.iter().find(|node| resolver.has_answer(node.host()))
-        {
-            nodes.prefer(resolving);
-        }
+        let chosen = match known.iter().find(is_confirmed) {
+            Some(confirmed) => confirmed,
+            None if resolver.has_failed(first.host()) && !nodes.is_configured(first) => {
+                known.iter().find(|node| resolver.take_turn(node.host()))?
+            }
+            None => return None,
+        };
+        nodes.prefer(chosen);
+        (chosen != first).then_some(chosen)
     }
 }
 
@@ -348,6 +352,17 @@ impl<'a> Call<'a> {
                 if problem.status == UNAUTHENTICATED
                     && shared.credentials.reload(sent_token, self.deadline).await =>
             {
+                None
+            }
+            // The node that served the last call may still accept the token.
+            AttemptOutcome::Rejected(problem)
+                if problem.status == UNAUTHENTICATED
+                    && self.chosen_by_dns == Some(candidate.url)
+                    && !candidate.is_retry() =>
+            {
+                let setback = candidate.setback(SetbackReason::Problem(problem));
+                self.failed_attempts.record(setback, finished.time);
+                self.back_off(candidate, None);
                 None
             }
             AttemptOutcome::Rejected(problem) => {

@@ -32,6 +32,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unavailable`] if no node responds.
     pub async fn learn_members(&self) -> Result<(), ClientError> {
+        self.shared().resolver.retry_resolving_names();
         let cluster = self.cluster().await?;
         let nodes = &self.shared().nodes;
         nodes.record_cluster(&cluster.cluster);

@@ -4,7 +4,7 @@
 //! repeats ids. Both have a higher epoch, so the client leaves only a cluster that no longer runs.
 //! See "Other clusters" in `docs/internals/clients.md`.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use highwater_common::connection::ConnectionFailure;
 use highwater_common::wire::{MemberRole, ProblemCode, ProblemFacts, hint};
@@ -57,6 +57,8 @@ impl Status {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Presence {
     Runs,
+    /// A node is overloaded, or applies a quota.
+    Limited,
     /// The address rejects the status request, but may still forward leases.
     Hidden,
     OtherCluster,
@@ -87,7 +89,7 @@ impl Presence {
         };
         match reason {
             SetbackReason::Problem(problem) => match ProblemCode::of(problem) {
-                Some(ProblemCode::Quota | ProblemCode::Overloaded) => Self::Runs,
+                Some(ProblemCode::Quota | ProblemCode::Overloaded) => Self::Limited,
                 _ => Self::Absent,
             },
             SetbackReason::Foreign { status: 300..500 } => Self::Hidden,
@@ -116,6 +118,8 @@ struct Query {
     authorization: Option<HeaderValue>,
     /// Whether an attempt of the call has failed at this URL.
     has_failed: bool,
+    /// The address of this URL that has just refused.
+    refused: Option<IpAddr>,
     deadline: Instant,
 }
 
@@ -154,7 +158,7 @@ impl Client {
         if reply.source == Source::LastAddress && !confirmed.await {
             return failure(reply, not_at_last_address("it leads to another cluster"));
         }
-        let search = Box::pin(self.search(cluster, attempt, failed));
+        let search = Box::pin(self.search(cluster, attempt, reply.address(), failed));
         let Ok(Search::NotFound(Some(address))) = timeout_at(attempt.deadline, search).await else {
             // A client that has met only a minority of its nodes may be the one in the wrong cluster.
             self.shared().check.repeat_if_provisional();
@@ -163,6 +167,11 @@ impl Client {
         // A pinned client's lease ends in `ClientError::Fenced`, which must contain a grant.
         if self.shared().fence.pinned().is_some() && !attempt.request.is_lease() {
             return pin_error(reply.outcome, attempt.node, cluster);
+        }
+        // An older node has served the request, and another one could exceed the token's quota.
+        let is_same = reply.address().is_some_and(|it| it.ip() == address.ip());
+        if is_same && matches!(reply.outcome, AttemptOutcome::Success(_)) {
+            return reply.outcome;
         }
         let unnamed = Attempt {
             cluster: None,
@@ -194,9 +203,15 @@ impl Client {
         !credentials.reload(rejected, attempt.deadline).await
     }
 
-    /// Searches for the client's cluster after the attempt's URL has refused. If it is not found,
-    /// returns an address of that URL.
-    async fn search(&self, cluster: &str, attempt: &Attempt<'_>, failed: &[&NodeUrl]) -> Search {
+    /// Searches for the client's cluster after the attempt's URL has refused at the address
+    /// `refused`. If it is not found, returns an address of that URL.
+    async fn search(
+        &self,
+        cluster: &str,
+        attempt: &Attempt<'_>,
+        refused: Option<SocketAddr>,
+        failed: &[&NodeUrl],
+    ) -> Search {
         let shared = self.shared();
         // After a switch by DNS, the learned members still belong to the old cluster.
         let may_be_switch =
@@ -212,6 +227,7 @@ impl Client {
             let query = Query {
                 client: self.clone(),
                 has_failed: has_refused || failed.contains(&&node),
+                refused: refused.filter(|_| has_refused).map(|it| it.ip()),
                 node,
                 cluster: cluster.to_owned(),
                 authorization: attempt.authorization.clone(),
@@ -247,8 +263,10 @@ impl Query {
         while let Some(Ok((address, presence))) = requests.join_next().await {
             match presence {
                 Presence::Runs => return Search::Found,
+                // An older node of the other cluster applies its own limits.
+                Presence::Limited if self.refused != Some(address.ip()) => return Search::Found,
                 Presence::Hidden if !self.has_failed => return Search::Found,
-                Presence::OtherCluster => responded = Some(address),
+                Presence::OtherCluster | Presence::Limited => responded = Some(address),
                 Presence::Hidden | Presence::Absent => responded = responded.or(Some(address)),
                 Presence::Silent => {}
             }

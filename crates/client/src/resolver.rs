@@ -11,7 +11,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
-use std::{io, thread};
+use std::{io, mem, thread};
 
 use highwater_common::connection::ConnectionFailure;
 use highwater_common::dns::{LookupError, LookupFault};
@@ -49,6 +49,8 @@ struct Host {
     has_failed: bool,
     /// Whether a connection has used `last` in place of a new answer.
     is_last_in_use: bool,
+    /// Whether a call has started at this host because its name resolves.
+    is_tried: bool,
     /// The time since which each port has led to another cluster, until DNS confirms the name.
     refusals: BTreeMap<u16, Instant>,
     /// The number of addresses that have failed. Each one moves another address to the front.
@@ -291,10 +293,19 @@ impl Resolver {
         self.hosts().get(name).is_some_and(|host| host.has_failed)
     }
 
-    /// Returns whether the latest lookup has succeeded.
-    pub(crate) fn has_answer(&self, name: &str) -> bool {
-        let is_answered = |host: &Host| host.lookup.is_some() && host.fault().is_none();
-        self.hosts().get(name).is_some_and(is_answered)
+    /// Returns whether a call may start at this host because its latest lookup has succeeded. That
+    /// holds for one call, until [`Resolver::retry_resolving_names`].
+    pub(crate) fn take_turn(&self, name: &str) -> bool {
+        self.hosts().get_mut(name).is_some_and(|host| {
+            let is_answered = host.lookup.is_some() && host.fault().is_none();
+            is_answered && !mem::replace(&mut host.is_tried, true)
+        })
+    }
+
+    pub(crate) fn retry_resolving_names(&self) {
+        for host in self.hosts().values_mut() {
+            host.is_tried = false;
+        }
     }
 
     /// Returns the cause to report for a host that has not responded, if its latest lookup has
