@@ -26,10 +26,14 @@ interface Status {
   readonly node: string;
   readonly address: string | undefined;
   readonly result: Success | Failure;
+  /** Whether the refusal came from this URL and address. */
+  readonly hasRefused: boolean;
 }
 
 /** The settings of the refused attempt that apply to its status requests. */
 interface Inquiry {
+  /** The address that has refused, if the URL has a host name. */
+  readonly refusingAddress: string | undefined;
   readonly refreshWaitMs: number;
   readonly deadlineMs: number;
   readonly failedNodes: readonly string[];
@@ -44,11 +48,15 @@ function hasQuorum({ members, late_members: late }: JsonObject): boolean {
   return 2 * running.length > voters.length;
 }
 
+function isLimited(result: Success | Failure): boolean {
+  return result.kind !== "success" && (result.problem?.code === "quota" || result.problem?.code === "overloaded");
+}
+
 /** Returns whether the result of a status request shows that `cluster` runs. `hasFailed` refers to the URL's attempts. */
 export function stillRuns(result: Success | Failure, cluster: string, hasFailed: boolean): boolean {
   if (result.kind === "success") return result.body.cluster === cluster && hasQuorum(result.body);
   const { kind, problem, status = 0 } = result;
-  if (problem?.code === "quota" || problem?.code === "overloaded") return true;
+  if (isLimited(result)) return true;
   if (problem?.code === "other_cluster") return false;
   // The URL may be a proxy that forwards only leases.
   const isRejected = problem ? kind === "rejected" : status >= 300 && status < 500;
@@ -119,6 +127,7 @@ export class OtherCluster {
     if (cluster === undefined) return this.#sender.attempt(node, request, timeoutMs);
     const result = await this.#sendNamed(node, request, timeoutMs, cluster);
     if (!isRefusal(request, result, cluster)) return result;
+    const refusingAddress = result.origin?.address;
     this.#leave(node, result.origin);
 
     const { refreshWaitMs = DEFAULT_REFRESH_WAIT_MS, failedNodes = [], signal } = request;
@@ -129,10 +138,13 @@ export class OtherCluster {
 
     const deadlineMs = request.deadline?.totalMs ?? timeoutMs;
     const own = this.#fence.expected ?? cluster;
-    const target = await this.#findTarget(node, own, { refreshWaitMs, deadlineMs, failedNodes, until, signal });
+    const inquiry = { refusingAddress, refreshWaitMs, deadlineMs, failedNodes, until, signal };
+    const target = await this.#findTarget(node, own, inquiry);
     if (!target) return notSent(node, result);
 
     if (this.#fence.pinned === undefined) {
+      // An older node has already served the request, and a further one could exceed the token's quota.
+      if (result.kind === "success" && target.hasRefused) return result;
       return this.#sender.attempt(node, request, until - now(), { address: target.address });
     }
     // The fence and the retry loop already have an error for the response of an older node.
@@ -216,7 +228,7 @@ export class OtherCluster {
    * the attempt ends first, or no address of that URL has responded.
    */
   async #findTarget(refusing: string, cluster: string, inquiry: Inquiry): Promise<Status | undefined> {
-    const { refreshWaitMs, deadlineMs, failedNodes, until, signal } = inquiry;
+    const { refusingAddress, refreshWaitMs, deadlineMs, failedNodes, until, signal } = inquiry;
     if (signal?.aborted) return undefined;
     const { configured, known } = this.#nodes;
     const nodes = this.#fence.pinned === undefined && configured.includes(refusing) ? configured : known;
@@ -232,9 +244,15 @@ export class OtherCluster {
       refreshWaitMs,
       signal: over.signal,
     } as const;
-    const runs = ({ node, result }: Status) => stillRuns(result, cluster, node === refusing || failedNodes.includes(node));
+    const runs = ({ node, result, hasRefused }: Status): boolean => {
+      // An older node of the other cluster applies its own limits.
+      if (hasRefused && isLimited(result)) return false;
+      return stillRuns(result, cluster, node === refusing || failedNodes.includes(node));
+    };
     const queryAddress = async (node: string, address: string | undefined): Promise<Status> => {
-      const status = { node, address, result: await this.#sender.send(node, query, waitMs, { cluster, address }) };
+      const result = await this.#sender.send(node, query, waitMs, { cluster, address });
+      const hasRefused = node === refusing && (address === refusingAddress || !hasHostName(node));
+      const status = { node, address, result, hasRefused };
       if (runs(status)) over.abort();
       return status;
     };
@@ -247,7 +265,11 @@ export class OtherCluster {
       if (statuses.some(runs) || now() >= until || signal?.aborted) return undefined;
       const responses = statuses.filter(({ node, result }) => node === refusing && result.status !== undefined);
       // Another address of the URL may lead to a web server, or to a node without a quorum.
-      return responses.find(({ result }) => isFromOtherCluster(query, result, cluster)) ?? responses[0];
+      return (
+        responses.find(({ hasRefused }) => hasRefused) ??
+        responses.find(({ result }) => isFromOtherCluster(query, result, cluster)) ??
+        responses[0]
+      );
     } finally {
       over.abort();
       cancelTimer();

@@ -90,6 +90,8 @@ export class Resolver {
   readonly #failing = new Set<string>();
   /** The mark of each URL with an unconfirmed refusal, which is the number of answers before the first such refusal. */
   readonly #refusals = new Map<string, number>();
+  /** The URLs at which a call has started because their names resolve. Each refresh of the members clears them. */
+  readonly #tried = new Set<string>();
   #answers = 0;
   /** The members' names that await their lookup. */
   #queue: string[] = [];
@@ -193,9 +195,13 @@ export class Resolver {
     const [start] = usable;
     const isDeletedMember = start !== undefined && !listed.includes(start) && this.#failing.has(hostOf(start));
     const first =
-      candidates.find(isConfirmed) ??
-      (isDeletedMember ? [...candidates, ...usable].find((url) => this.#resolves(url)) : undefined);
+      candidates.find(isConfirmed) ?? (isDeletedMember ? this.#takeResolving([...candidates, ...usable]) : undefined);
     return first === undefined ? usable : [first, ...usable.filter((url) => url !== first)];
+  }
+
+  /** Lets DNS move another call to each node. */
+  retryResolvingNames(): void {
+    this.#tried.clear();
   }
 
   /** Looks up the names of these nodes in the background, and forgets all other names. */
@@ -222,6 +228,13 @@ export class Resolver {
     const name = this.#names.get(host) ?? { demoted: [], watchers: new Set() };
     this.#names.set(host, name);
     return name;
+  }
+
+  /** Returns the first untried URL whose name resolves, and marks it as tried. A faulty node must not delay every call. */
+  #takeResolving(urls: readonly string[]): string | undefined {
+    const first = urls.find((url) => !this.#tried.has(url) && this.#resolves(url));
+    if (first !== undefined) this.#tried.add(first);
+    return first;
   }
 
   /** Returns whether the latest lookup of the URL's name has ended with success. */

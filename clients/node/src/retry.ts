@@ -64,6 +64,8 @@ export class RetryLoop<T> {
   readonly #releaseSlot: () => void;
   readonly #attempts: Attempts;
   readonly #candidates: readonly Candidate[];
+  /** The first node, if it replaces the one that served the last call. */
+  readonly #chosenByDns: string | undefined;
   /** The most informative failure, and the most informative one of a write that may have been applied. */
   #failure: Failure | undefined;
   #unknown: Failure | undefined;
@@ -80,6 +82,7 @@ export class RetryLoop<T> {
     this.#attempts = new Attempts(cluster.send, call, deadline);
     const { usable, configured } = cluster.nodes;
     const order = cluster.resolver?.order(usable, configured) ?? usable;
+    this.#chosenByDns = order[0] === usable[0] ? undefined : order[0];
     this.#candidates = order.map((node) => ({ node, failures: 0, notBefore: UNTRIED }));
   }
 
@@ -93,8 +96,9 @@ export class RetryLoop<T> {
       for (let ended = await this.#nextResult(); ended; ended = await this.#nextResult()) {
         const { node, result } = ended;
         if (result.kind === "success") return this.#succeed(node, result);
-        this.#noteFailure(node, result);
-        if (result.kind === "rejected") this.#rejected ??= { ...ended, result };
+        const failure: Failure = this.#isDetourRejection(node, result) ? { ...result, kind: "notApplied" } : result;
+        this.#noteFailure(node, failure);
+        if (failure.kind === "rejected") this.#rejected ??= { ...ended, result: failure };
       }
       throw this.#giveUp();
     } finally {
@@ -154,6 +158,12 @@ export class RetryLoop<T> {
   #avoid(node: string): void {
     this.#cluster.nodes.demote(node);
     this.#releaseSlot();
+  }
+
+  /** Returns whether the node that DNS chose has rejected the token in its first failure. The usual node may accept it. */
+  #isDetourRejection(node: string, { kind, problem }: Failure): boolean {
+    const isDetour = node === this.#chosenByDns && !this.#failedNodes?.includes(node);
+    return isDetour && kind === "rejected" && problem?.code === "unauthenticated";
   }
 
   /** Records a failed attempt. Throws if it ends the call regardless of the attempts in flight. */

@@ -78,6 +78,7 @@ export class Topology {
   noteSuccess(node: string): void {
     if (uptime() < this.#refreshAfter || this.#status === "due") return;
     this.#scheduleRefresh();
+    this.#sender.resolver?.retryResolvingNames();
     if (this.#status === "confirmed") this.#discover(node).catch(ignore);
     else this.#sharedCheck(now() + this.#deadlineMs).catch(ignore);
   }

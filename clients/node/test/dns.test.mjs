@@ -479,11 +479,16 @@ test("a call starts at a node whose name resolves if the lookup of a learned fir
   await lookUp(DELETED, FAILURE);
   await lookUp(DELETED, undefined);
   assert.deepEqual(order(), [LISTED, DELETED, LITERAL, LEARNED]);
+  assert.equal(order()[0], LEARNED);
+  assert.deepEqual(order(), usable, "each node gets one call per refresh");
+
+  resolver.retryResolvingNames();
   assert.deepEqual(resolver.order(usable, [DELETED, LISTED]), usable, "a listed URL stays first");
 
   await lookUp(LISTED, undefined);
   assert.equal(order()[0], LEARNED);
 
+  resolver.retryResolvingNames();
   await lookUp(LEARNED, FAILURE);
   assert.deepEqual(order(), usable);
 });

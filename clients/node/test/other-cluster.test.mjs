@@ -89,6 +89,17 @@ test("a URL that rejects the status request counts only until an attempt has fai
   assert.equal(new Set(leases.map(({ headers }) => headers["idempotency-key"])).size, 1);
 });
 
+for (const code of ["quota", "overloaded"]) {
+  test(`an older restored node's grant is kept, although its status request returns ${code}`, async (t) => {
+    const older = ({ method }) => (method === "GET" ? error(429, code, true) : grant(RESTORED, 1_000));
+    const { client, requests } = await running(t, { a: older });
+
+    assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
+
+    assert.equal(requests.filter(({ method }) => method === "POST").length, 1);
+  });
+}
+
 test("a client does not leave for a URL that has not responded to the status request", async (t) => {
   const responses = [error(409, "other_cluster"), undefined, grant(OWN, 2)];
   const { client, requests } = await running(t, { a: () => responses.shift() });
