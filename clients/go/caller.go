@@ -46,19 +46,22 @@ func (c *caller) call(ctx context.Context, call call) (response, *Error) {
 
 	loop := retryLoop{caller: c, call: call, releaseSlot: releaseSlot}
 	loop.attempts = c.sender.newAttempts(ctx, call.request, timeout)
-	for _, node := range c.nodesInOrder() {
+	nodes, chosenByDNS := c.nodesInOrder()
+	loop.chosenByDNS = chosenByDNS
+	for _, node := range nodes {
 		loop.candidates = append(loop.candidates, &candidate{node: node})
 	}
 	return loop.run(ctx)
 }
 
-// nodesInOrder returns the nodes in the order in which a new call tries them.
-func (c *caller) nodesInOrder() []string {
-	nodes := c.topology.nodes.usable()
+// nodesInOrder returns the nodes in the order in which a new call tries them, and the first one if DNS
+// has chosen it.
+func (c *caller) nodesInOrder() (nodes []string, chosenByDNS string) {
+	nodes = c.topology.nodes.usable()
 	if first := c.sender.resolver.firstNode(nodes, c.topology.nodes.configured); first != nodes[0] {
-		return union([]string{first}, nodes)
+		return union([]string{first}, nodes), first
 	}
-	return nodes
+	return nodes, ""
 }
 
 // reserveRetry reserves a retry that starts from earliest on, and returns its start. It fails unless

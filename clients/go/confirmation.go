@@ -79,13 +79,21 @@ func (r *resolver) firstNode(usable, configured []string) string {
 	if record == nil || !record.hasFailed.Load() || contains(configured, usable[0]) {
 		return usable[0]
 	}
-	// The operator may have deleted the old cluster's names.
+	// The operator may have deleted the old cluster's names. A faulty node must not delay every call.
 	for _, node := range union(configured, usable) {
-		if r.resolves(node) && contains(usable, node) {
+		if r.resolves(node) && contains(usable, node) && !contains(r.tried, node) {
+			r.tried = append(r.tried, node)
 			return node
 		}
 	}
 	return usable[0]
+}
+
+// retryResolvingNames lets DNS move another call to each node.
+func (r *resolver) retryResolvingNames() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.tried = nil
 }
 
 // isConfirmed reports whether a lookup has succeeded since the node's unconfirmed refusal. It requires

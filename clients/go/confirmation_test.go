@@ -69,13 +69,19 @@ func TestCallStartsAtAConfirmedURLOrAtANameThatResolves(t *testing.T) {
 
 	lookUp(first, nil)
 	equal(t, firstNode(), listed)
+	// Each node gets one call per refresh.
+	equal(t, firstNode(), learned)
+	equal(t, firstNode(), first)
+	r.retryResolvingNames()
 	equal(t, r.firstNode([]string{first, learned}, []string{listed}), learned)
+	r.retryResolvingNames()
 	// The first node's failure still counts while its next lookup is in flight.
 	r.start(hostOf(first))
 	receive(t, lookups)
 	r.start(hostOf(listed))
 	receive(t, lookups)
 	equal(t, firstNode(), learned)
+	r.retryResolvingNames()
 	lookUp(learned, nil)
 	equal(t, firstNode(), first)
 }

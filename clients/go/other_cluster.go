@@ -36,7 +36,9 @@ func (s sender) sendNamed(ctx context.Context, node string, r request, failedNod
 		message := fmt.Sprintf("%s belongs to another cluster, not to %s", node, r.cluster)
 		return response{}, &failure{kind: notApplied, message: message, hint: otherClusterHint}
 	}
-	if s.fence.pinned == "" {
+	// An older node has already served the request, and a further one could exceed the token's quota.
+	isKept := failed == nil && isSameAddress(address, received.address)
+	if s.fence.pinned == "" && !isKept {
 		r.isUnnamed = true
 		r.address = &address
 		return s.send(ctx, node, r)
@@ -44,7 +46,7 @@ func (s sender) sendNamed(ctx context.Context, node string, r request, failedNod
 	if failed != nil && failed.code() == "other_cluster" {
 		return response{}, pinnedRefusal(node, r.cluster)
 	}
-	// The fence rejects an older node's grant, and its rejection ends the call.
+	// The fence decides about an older node's grant, and that node's rejection ends the call.
 	return received, failed
 }
 
@@ -124,11 +126,14 @@ func (s sender) searchOwnCluster(ctx context.Context, node string, refusing net.
 				return chosen, hasResponded && s.lifetime.Err() == nil
 			}
 			hasFailed := status.node == node || contains(failedNodes, status.node)
-			if stillRuns(status.received, r.cluster, hasFailed) {
+			hasRefused := status.node == node && isSameAddress(status.address, refusing)
+			// An older node of the other cluster applies its own limits.
+			isEvidence := !hasRefused || !isLimited(status.received)
+			if isEvidence && stillRuns(status.received, r.cluster, hasFailed) {
 				return net.IPAddr{}, false
 			}
 			// Another address of the name may lead to a node of the old cluster that has no quorum.
-			if status.node == node && (!hasResponded || isSameAddress(status.address, refusing)) {
+			if hasRefused || status.node == node && !hasResponded {
 				chosen = status.address
 				hasResponded = true
 			}
@@ -186,15 +191,21 @@ func stillRuns(received response, cluster string, hasFailed bool) bool {
 	if failed == nil {
 		return showsQuorum(received.body, cluster)
 	}
-	switch failed.code() {
-	case "quota", "overloaded":
+	if isLimited(received) {
 		return true
-	case "other_cluster":
+	}
+	if failed.code() == "other_cluster" {
 		return false
 	}
 	// A proxy or an agent may forward only leases.
 	isRejectedByProxy := failed.problem == nil && failed.kind == notApplied
 	return (isRejectedByProxy || failed.kind == rejected) && !hasFailed
+}
+
+// isLimited reports whether the response is from a node that applies a quota or is overloaded.
+func isLimited(received response) bool {
+	_, failed := classify("", received)
+	return failed != nil && (failed.code() == "quota" || failed.code() == "overloaded")
 }
 
 // showsQuorum reports whether a status is this cluster's, and has a majority of the voters in contact.

@@ -157,6 +157,19 @@ func TestClientLeavesOnlyForAnAddressThatRespondsAndPrefersTheRefusingOne(t *tes
 	}
 }
 
+func TestQuotaIsEvidenceOnlyFromAnAddressThatHasNotRefused(t *testing.T) {
+	for limited, want := range map[string]bool{"new": true, "old": false} {
+		s := senderOfClusterA(t, "", func(_ context.Context, _ string, r request) (response, *failure) {
+			if r.address.Zone == limited {
+				return replyProblem("quota", true, "")
+			}
+			return response{}, &failure{kind: notApplied}
+		})
+		_, mayLeave := searchAfterRefusal(background, s, "http://ids.test")
+		equal(t, mayLeave, want)
+	}
+}
+
 func TestLateAttemptGivesTheNodesTheirFullTimeAndDoesNotLeaveAtItsDeadline(t *testing.T) {
 	ctx, endAttempt := context.WithCancel(background)
 	defer endAttempt()

@@ -131,6 +131,9 @@ type resolver struct {
 
 	mu    sync.Mutex
 	hosts map[string]*hostRecord
+	// tried has the URLs at which a call has started because their names resolve. Each refresh of the
+	// members clears it.
+	tried []string
 }
 
 func newResolver(lifetime context.Context) *resolver {

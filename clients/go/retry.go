@@ -36,6 +36,8 @@ type retryLoop struct {
 	releaseSlot func()
 	attempts    *attempts
 	candidates  []*candidate
+	// chosenByDNS is the first node if it replaces the one that served the last call, and otherwise "".
+	chosenByDNS string
 
 	// last is the most informative failure. unknown is that of the writes that may have been applied.
 	last, unknown *failure
@@ -167,6 +169,13 @@ func (l *retryLoop) noteFailure(ended *attempt) bool {
 	node := ended.node
 	failed := ended.failed
 	tried := filter(l.candidates, func(other *candidate) bool { return other.node == node })[0]
+	// The node that served the last call may still accept the token.
+	isDetour := node == l.chosenByDNS && tried.failures == 0
+	if isDetour && failed.kind == rejected && failed.code() == "unauthenticated" {
+		retryable := *failed
+		retryable.kind = notApplied
+		failed = &retryable
+	}
 	if failed.problem != nil && l.call.onProblem != nil {
 		l.call.onProblem(failed)
 	}

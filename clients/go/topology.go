@@ -109,6 +109,7 @@ func (t *topology) noteSuccess(node string) {
 		return
 	}
 	t.scheduleRefresh()
+	t.sender.resolver.retryResolvingNames()
 	if t.status == checkProvisional {
 		t.startCheck()
 		return
