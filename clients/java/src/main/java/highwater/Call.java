@@ -21,6 +21,8 @@ final class Call {
     Predicate<Json> endsEarlyOn = problem -> false;
     /** Whether to treat a retryable error as a rejection, given the number of earlier failures on that node. */
     BiPredicate<Json, Integer> yieldsTo = (problem, earlierFailures) -> false;
+    /** The first node if it replaces the one that served the last call, or null. */
+    Node chosenByDns;
 
     /** The first success, or null. */
     private Result success;
@@ -68,6 +70,11 @@ final class Call {
         onErrorResponse.accept(reply);
         if (rejection != null) {
             return Phase.WAITING;
+        }
+        // The node that served the last call may still accept the token.
+        boolean isDetour = result.node().equals(chosenByDns) && result.earlierFailures() == 0;
+        if (isDetour && reply.isUnauthenticated()) {
+            return Phase.SENDING;
         }
         if (reply.kind() == Reply.Kind.REJECTED) {
             rejection = reply;

@@ -8,6 +8,7 @@ import highwater.Dispatcher.Result;
 import highwater.HighwaterException.Closed;
 import highwater.HighwaterException.Unavailable;
 import java.net.InetSocketAddress;
+import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Semaphore;
@@ -115,7 +116,10 @@ final class Caller {
         Call call = admitted.call;
         try {
             if (!admitted.isAbandoned() && call.until - now() > Timing.ATTEMPT_TIME_MIN) {
-                var schedule = new Schedule(resolver.orderForCall(nodes.usable()), timing, call.until);
+                List<Node> usable = nodes.usable();
+                List<Node> order = resolver.orderForCall(usable);
+                call.chosenByDns = order.get(0).equals(usable.get(0)) ? null : order.get(0);
+                var schedule = new Schedule(order, timing, call.until);
                 Set<InetSocketAddress> passed = ConcurrentHashMap.newKeySet();
                 Function<Attempt, Reply> transmit = attempt -> otherCluster.send(call.request, attempt, passed);
                 new Dispatcher(transmit, sender::isClosed, schedule, limiter, admitted).run();

@@ -65,7 +65,7 @@ public final class HighwaterClient implements AutoCloseable {
         var network = new HttpTransport(trust, resolver, deadline);
         sender = new Sender(builder.transport == null ? network : builder.transport, token);
         var otherCluster = new OtherCluster(sender, resolver, nodes, fence, builder.timing);
-        var topology = new Topology(nodes, sender, otherCluster, fence, builder.timing, this::dropBuffers);
+        var topology = new Topology(nodes, resolver, sender, otherCluster, fence, builder.timing, this::dropBuffers);
         caller = new Caller(nodes, resolver, sender, otherCluster, topology, builder.timing);
         leases = new Leases(caller, fence, topology);
     }

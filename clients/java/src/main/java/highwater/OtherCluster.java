@@ -102,13 +102,15 @@ final class OtherCluster {
         // Learned members would keep an unpinned client on the old cluster after a switch by DNS.
         boolean asksLearned = fence.pinned != null || !nodes.configured.contains(attempt.node);
         List<Node> urls = asksLearned ? nodes.known() : nodes.configured;
-        StatusPoll.Result poll = new StatusPoll(sender, resolver, attempt, fence.cluster(), timing).run(urls);
+        StatusPoll.Result poll = new StatusPoll(sender, resolver, attempt, refusal, fence.cluster(), timing).run(urls);
         if (poll.mayStillRun() || poll.responder() == null) {
             return skipped(attempt.node);
         }
         if (fence.pinned == null) {
+            // An older node has already served the request, and a further one could exceed the token's quota.
+            boolean isKept = refusal.kind() == Reply.Kind.SUCCESS && refusal.isFrom(poll.responder());
             // The fence follows a higher epoch, and rejects any other grant.
-            return sender.send(request, attempt.continueAt(poll.responder()), null);
+            return isKept ? refusal : sender.send(request, attempt.continueAt(poll.responder()), null);
         }
         if (!refusal.isOtherCluster()) {
             return refusal;

@@ -2,6 +2,7 @@ package highwater;
 
 import highwater.HighwaterException.Refused;
 import highwater.HighwaterException.Unavailable;
+import java.net.InetSocketAddress;
 import java.util.Map;
 
 /**
@@ -96,6 +97,10 @@ record Reply(Kind kind, int status, Map<String, String> headers, Json body, Stri
     boolean reportsOtherThan(String cluster) {
         String reported = kind == Kind.SUCCESS ? body.text("cluster") : "";
         return !reported.isEmpty() && !reported.equals(cluster);
+    }
+
+    boolean isFrom(InetSocketAddress address) {
+        return source != null && source.address().equals(address);
     }
 
     boolean isFromLastAddress() {

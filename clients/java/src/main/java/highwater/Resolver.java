@@ -52,6 +52,8 @@ final class Resolver {
     private final AtomicLong answers = new AtomicLong();
     /** A URL's mark is the value of {@link #answers} at its first refusal that DNS has not confirmed. */
     private final Map<Node, Long> marks = new ConcurrentHashMap<>();
+    /** The URLs at which a call has started because their names resolve. Each refresh of the members clears them. */
+    private final Set<Node> tried = ConcurrentHashMap.newKeySet();
 
     Resolver(Dns dns, Nodes nodes, Fence fence, Timing timing, LongSupplier clock) {
         this.dns = dns;
@@ -136,9 +138,18 @@ final class Resolver {
         if (name == null || !name.hasFailed() || nodes.configured.contains(first)) {
             return first;
         }
-        // The operator may have deleted the old cluster's names.
-        return Stream.concat(nodes.configured.stream().filter(usable::contains), usable.stream())
-                .filter(this::resolves).findFirst().orElse(first);
+        // The operator may have deleted the old cluster's names. A faulty node must not delay every call.
+        for (Node node : Stream.concat(nodes.configured.stream().filter(usable::contains), usable.stream()).toList()) {
+            if (resolves(node) && tried.add(node)) {
+                return node;
+            }
+        }
+        return first;
+    }
+
+    /** Lets DNS move another call to each node. */
+    void retryResolvingNames() {
+        tried.clear();
     }
 
     private boolean resolves(Node node) {

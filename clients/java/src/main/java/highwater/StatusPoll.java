@@ -21,6 +21,7 @@ final class StatusPoll {
     private final Sender sender;
     private final Resolver resolver;
     private final Attempt refused;
+    private final Reply refusal;
     private final String cluster;
     private final long start = Background.now();
     private final long until;
@@ -30,10 +31,11 @@ final class StatusPoll {
     private InetSocketAddress responder;
     private boolean hasEnded;
 
-    StatusPoll(Sender sender, Resolver resolver, Attempt refused, String cluster, Timing timing) {
+    StatusPoll(Sender sender, Resolver resolver, Attempt refused, Reply refusal, String cluster, Timing timing) {
         this.sender = sender;
         this.resolver = resolver;
         this.refused = refused;
+        this.refusal = refusal;
         this.cluster = cluster;
         // A share of the time left would give the nodes too little near the deadline, and mistake them for absent.
         this.until = start + timing.deadline() / 2;
@@ -58,7 +60,7 @@ final class StatusPoll {
         if (reply.kind() == Reply.Kind.SUCCESS) {
             return reply.body().text("cluster").equals(cluster) && hasQuorum(reply.body());
         }
-        if (reply.hasCode("quota") || reply.hasCode("overloaded")) {
+        if (isLimited(reply)) {
             return true;
         }
         // The URL may be a proxy that forwards only leases.
@@ -66,6 +68,10 @@ final class StatusPoll {
                 ? reply.status() >= 300 && reply.status() < 500
                 : reply.kind() == Reply.Kind.REJECTED && !reply.isOtherCluster();
         return isRejected && !hasUrlFailed;
+    }
+
+    private static boolean isLimited(Reply reply) {
+        return reply.hasCode("quota") || reply.hasCode("overloaded");
     }
 
     /** Ignores the field {@code leader}, because a leader without a quorum still names itself. */
@@ -101,18 +107,26 @@ final class StatusPoll {
         Attempt attempt = register(Attempt.direct(node, address, start, until));
         Reply reply = sender.sendWithoutReload(Request.CLUSTER, attempt, cluster);
         boolean isRefusingUrl = node.equals(refused.node);
+        // An older node of the other cluster applies its own limits.
+        boolean isEvidence = !(isRefusingUrl && refusal.isFrom(address) && isLimited(reply));
         // A request that discardAll or close has ended is no evidence against the cluster.
         if (attempt.isCancelled() || sender.isClosed()
-                || stillRuns(reply, cluster, isRefusingUrl || refused.failedNodes.contains(node))) {
+                || isEvidence && stillRuns(reply, cluster, isRefusingUrl || refused.failedNodes.contains(node))) {
             mayStillRun.complete(null);
         } else if (isRefusingUrl && reply.status() != 0) {
             noteResponder(address, reply);
         }
     }
 
-    /** Prefers an address of the other cluster, because the URL may also lead to a node that grants nothing. */
+    /**
+     * Prefers the address that has refused, and then another one of the other cluster, because the URL may also lead to
+     * a node that grants nothing.
+     */
     private synchronized void noteResponder(InetSocketAddress address, Reply reply) {
-        if (responder == null || reply.isOtherCluster() || reply.reportsOtherThan(cluster)) {
+        if (refusal.isFrom(responder)) {
+            return;
+        }
+        if (responder == null || refusal.isFrom(address) || reply.isOtherCluster() || reply.reportsOtherThan(cluster)) {
             responder = address;
         }
     }

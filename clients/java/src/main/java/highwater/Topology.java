@@ -32,6 +32,7 @@ final class Topology {
     private enum Status { DUE, PROVISIONAL, CONFIRMED }
 
     private final Nodes nodes;
+    private final Resolver resolver;
     private final Sender sender;
     private final OtherCluster otherCluster;
     private final Fence fence;
@@ -46,8 +47,10 @@ final class Topology {
     private boolean isFenced;
 
     /** {@code onMismatch} runs if a check finds that the buffered ids may come from the wrong cluster. */
-    Topology(Nodes nodes, Sender sender, OtherCluster otherCluster, Fence fence, Timing timing, Runnable onMismatch) {
+    Topology(Nodes nodes, Resolver resolver, Sender sender, OtherCluster otherCluster, Fence fence, Timing timing,
+            Runnable onMismatch) {
         this.nodes = nodes;
+        this.resolver = resolver;
         this.sender = sender;
         this.otherCluster = otherCluster;
         this.fence = fence;
@@ -100,6 +103,7 @@ final class Topology {
             return;
         }
         enter(status);
+        resolver.retryResolvingNames();
         if (status == Status.PROVISIONAL) {
             sharedCheck(now() + timing.deadline());
             return;

@@ -46,6 +46,17 @@ class CallTest {
     }
 
     @Test
+    void nodeChosenByDnsEndsCallOnlyWithItsSecondRejectionOfTheToken() {
+        Reply unauthenticated = Reply.of(NODE, Support.rejection("unauthenticated"));
+        call.chosenByDns = NODE;
+
+        assertEquals(Phase.SENDING, recordLast(unauthenticated));
+        assertEquals(Phase.WAITING, call.record(new Dispatcher.Result(NODE, unauthenticated, 1, false)));
+
+        assertInstanceOf(Refused.class, call.error());
+    }
+
+    @Test
     void refillWithoutKeyWaitsOnlyIfAnotherAttemptMayHaveTheLastIds() {
         Map.of("invalid_count", Phase.ENDING, "exhausted", Phase.WAITING).forEach((code, phase) -> {
             call = new Call(new Sender.Request("POST", "/", "", null), 0);

@@ -447,8 +447,15 @@ class ResolverTest extends Support {
         for (var expected : List.of(List.of("deleted", "node"), List.of("deleted|node", "learned"),
                 List.of("deleted|node|learned", "deleted"), List.of("node", "deleted"))) {
             lookUpWith(host -> (host.matches("(" + expected.get(0) + ").*") ? FAILING : answering(FIRST)).lookup(host));
+            resolver.retryResolvingNames();
 
             assertEquals(expected.get(1) + ".invalid", resolver.orderForCall(order).get(0).host(), expected.get(0));
+        }
+
+        // Each node gets one call per refresh.
+        lookUpWith(host -> (host.startsWith("deleted") ? FAILING : answering(FIRST)).lookup(host));
+        for (String expected : List.of("node", "learned", "deleted")) {
+            assertEquals(expected + ".invalid", resolver.orderForCall(order).get(0).host());
         }
     }
 
