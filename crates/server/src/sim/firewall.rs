@@ -6,6 +6,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
@@ -19,6 +20,10 @@ use turmoil::net::TcpStream;
 use super::machine::name;
 use crate::host::{SIMULATED_FIREWALL, Socket};
 
+/// A heartbeat is larger than a status request, and smaller than a large entry.
+const HEARTBEAT_BYTES: Range<usize> = 50..200;
+const PING_BYTES: usize = 12;
+
 /// The effect of a rule on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
@@ -30,6 +35,8 @@ pub(super) enum Action {
     DropNew,
     /// A connection stalls at a write of more than this many bytes, as after an MTU mismatch.
     DropLarge(usize),
+    /// New connections stall, and so do open ones at a write that is no heartbeat or ping.
+    KeepHeartbeats,
 }
 
 /// A rule for the connections that the node `from` opens to the node `to`.
@@ -112,7 +119,7 @@ fn admit(stream: TcpStream) -> BoxFuture<'static, io::Result<Socket>> {
         poll_fn(|context| match path.action(context) {
             None | Some(Action::DropLarge(_)) => Poll::Ready(Ok(())),
             Some(Action::Reject) => Poll::Ready(Err(io::ErrorKind::ConnectionRefused)),
-            Some(Action::Drop | Action::DropNew) => Poll::Pending,
+            Some(Action::Drop | Action::DropNew | Action::KeepHeartbeats) => Poll::Pending,
         })
         .await?;
         let (reads, writes) = stream.into_split();
@@ -154,7 +161,9 @@ impl Path {
 
     fn poll_open(&self, context: &Context<'_>) -> Poll<io::Result<()>> {
         match self.action(context) {
-            None | Some(Action::DropNew | Action::DropLarge(_)) => Poll::Ready(Ok(())),
+            None | Some(Action::DropNew | Action::DropLarge(_) | Action::KeepHeartbeats) => {
+                Poll::Ready(Ok(()))
+            }
             Some(Action::Reject) => Poll::Ready(Err(io::ErrorKind::ConnectionReset.into())),
             Some(Action::Drop) => Poll::Pending,
         }
@@ -183,9 +192,14 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Filtered<T> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(self.1.poll_open(context))?;
-        if let Some(Action::DropLarge(limit)) = self.1.action(context)
-            && bytes.len() > limit
-        {
+        let is_dropped = match self.1.action(context) {
+            Some(Action::DropLarge(limit)) => bytes.len() > limit,
+            Some(Action::KeepHeartbeats) => {
+                !HEARTBEAT_BYTES.contains(&bytes.len()) && bytes.len() != PING_BYTES
+            }
+            _ => false,
+        };
+        if is_dropped {
             return Poll::Pending;
         }
         Pin::new(&mut self.0).poll_write(context, bytes)

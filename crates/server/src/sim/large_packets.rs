@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use highwater_common::health::Members;
-use highwater_common::wire::ClusterStatusBody;
+use highwater_common::wire::{ClusterStatusBody, HealthProblemKind};
 use reqwest::{Method, Request};
 
 use super::failover::Cluster;
@@ -18,8 +18,6 @@ use super::{transport, workers};
 const SMALL_MTU: usize = 1_400;
 /// A limit that only a large entry exceeds. It stands for any cause that no check detects.
 const HIDDEN_LIMIT: usize = 3_000;
-/// A limit that heartbeats pass, and status replies do not.
-const HEARTBEAT_LIMIT: usize = 150;
 /// Longer than a leader takes to detect a stall and to give way.
 const GIVE_WAY_TIME: Duration = Duration::from_secs(8);
 /// Longer than a node takes to report a stall or a failed path.
@@ -175,11 +173,19 @@ fn follower_that_acknowledges_only_heartbeats_does_not_answer() {
         let leader = cluster.leader();
         let stalled = followers(&cluster, 3)[0];
 
-        limit_packets(&[leader], &[stalled], HEARTBEAT_LIMIT);
+        firewall::block(&[Rule {
+            from: leader,
+            to: stalled,
+            action: Action::KeepHeartbeats,
+        }]);
         propose_large_entry(&mut cluster);
         cluster.run_idle_ms(REPORT_MS);
 
+        let health = status_at(&mut cluster, leader).health();
+        assert!(health.has(HealthProblemKind::Unreachable), "{health:?}");
         let (_, metrics) = request(&mut cluster, leader, Method::GET, "/metrics");
+        let peers = cluster.board.consensus(leader).monitor.progress().peers;
+        assert!(peers[&stalled.into()].is_heard_within(Duration::from_millis(100)));
         let line = format!("highwater_peer_answers{{peer=\"{stalled}\",role=\"follower\"}} 0");
         assert!(metrics.contains(&line), "{metrics}");
     });

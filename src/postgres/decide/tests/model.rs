@@ -59,7 +59,7 @@ pub(super) struct Model {
     pub(super) has_leases: bool,
     /// The prefix that the shards have recorded.
     pub(super) prefix: String,
-    /// The shared sequence of another converted table.
+    /// The shared sequence of another converted table. Its name must sort after that of `orders`.
     pub(super) other_sequence: Option<&'static str>,
 }
 

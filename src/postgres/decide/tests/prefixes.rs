@@ -39,11 +39,15 @@ fn repeated_prefix_passes_after_any_event() {
 #[test]
 fn prefix_of_another_converted_table_passes_at_new_addresses() {
     let mut model = Model::converted(INTEGER, &[1, 1]);
-    model.prefix = "shop.".to_owned();
-    model.other_sequence = Some("billing.invoices_id_seq");
+    model.prefix = "billing.".to_owned();
+    model.other_sequence = Some("shop.carts_id_seq");
     clone_all(&mut model);
+    let wanted = Wanted {
+        prefix: Some("shop.".to_owned()),
+        ..native()
+    };
 
-    assert!(!warnings(&model.run(&prefixed()).unwrap()).contains("--prefix"));
+    assert!(!warnings(&model.run(&wanted).unwrap()).contains("--prefix"));
 }
 
 #[test]
