@@ -31,7 +31,7 @@ func (s sender) sendNamed(ctx context.Context, node string, r request, failedNod
 			return response{}, unconfirmedRefusal(node, r.cluster, err)
 		}
 	}
-	address, mayLeave := s.searchOwnCluster(ctx, node, received.address, r, failedNodes)
+	address, mayLeave := s.searchOwnCluster(ctx, node, received, r, failedNodes)
 	if !mayLeave {
 		message := fmt.Sprintf("%s belongs to another cluster, not to %s", node, r.cluster)
 		return response{}, &failure{kind: notApplied, message: message, hint: otherClusterHint}
@@ -106,7 +106,7 @@ func pinnedRefusal(node, pinned string) *failure {
 
 // searchOwnCluster looks for the client's own cluster after a node has refused a request. If that
 // cluster runs nowhere, it returns true and an address of the node that has responded.
-func (s sender) searchOwnCluster(ctx context.Context, node string, refusing net.IPAddr, r request, failedNodes []string) (net.IPAddr, bool) {
+func (s sender) searchOwnCluster(ctx context.Context, node string, refusal response, r request, failedNodes []string) (net.IPAddr, bool) {
 	// Learned members would keep an unpinned client on the old cluster after a switch by DNS.
 	nodes := s.nodes.configured
 	if s.fence.pinned != "" || !contains(nodes, node) {
@@ -114,6 +114,7 @@ func (s sender) searchOwnCluster(ctx context.Context, node string, refusing net.
 	}
 	statuses, stop := s.requestStatuses(nodes, r.cluster, r.callTimeout)
 	defer stop()
+	_, rejection := classify(node, refusal)
 	var chosen net.IPAddr
 	hasResponded := false
 	for {
@@ -126,9 +127,9 @@ func (s sender) searchOwnCluster(ctx context.Context, node string, refusing net.
 				return chosen, hasResponded && s.lifetime.Err() == nil
 			}
 			hasFailed := status.node == node || contains(failedNodes, status.node)
-			hasRefused := status.node == node && isSameAddress(status.address, refusing)
-			// An older node of the other cluster applies its own limits.
-			isEvidence := !hasRefused || !isLimited(status.received)
+			hasRefused := status.node == node && isSameAddress(status.address, refusal.address)
+			// An older node of the other cluster serves the request, and applies its own limits.
+			isEvidence := !hasRefused || rejection != nil || !isLimited(status.received)
 			if isEvidence && stillRuns(status.received, r.cluster, hasFailed) {
 				return net.IPAddr{}, false
 			}

@@ -122,9 +122,16 @@ func senderOfClusterA(t *testing.T, pinned string, serve func(context.Context, s
 
 // searchAfterRefusal searches for cluster "a" after a refusal by the address "new" of the node.
 func searchAfterRefusal(ctx context.Context, s sender, node string) (net.IPAddr, bool) {
+	return searchAfterStatus(ctx, s, node, http.StatusConflict)
+}
+
+// searchAfterStatus does the same for a refusal with this HTTP status. Only an older node sends a success.
+func searchAfterStatus(ctx context.Context, s sender, node string, status int) (net.IPAddr, bool) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	return s.searchOwnCluster(ctx, node, net.IPAddr{Zone: "new"}, request{cluster: "a", callTimeout: time.Hour}, nil)
+	refusal, _ := reply(status, "{}")
+	refusal.address = net.IPAddr{Zone: "new"}
+	return s.searchOwnCluster(ctx, node, refusal, request{cluster: "a", callTimeout: time.Hour}, nil)
 }
 
 func TestLearnedMembersCountOnlyWithAPinOrIfOneOfThemRefused(t *testing.T) {
@@ -157,16 +164,19 @@ func TestClientLeavesOnlyForAnAddressThatRespondsAndPrefersTheRefusingOne(t *tes
 	}
 }
 
-func TestQuotaIsEvidenceOnlyFromAnAddressThatHasNotRefused(t *testing.T) {
+func TestQuotaIsEvidenceUnlessItsAddressHasServedTheRefusedRequest(t *testing.T) {
 	for limited, want := range map[string]bool{"new": true, "old": false} {
+		limited := limited
 		s := senderOfClusterA(t, "", func(_ context.Context, _ string, r request) (response, *failure) {
 			if r.address.Zone == limited {
 				return replyProblem("quota", true, "")
 			}
 			return response{}, &failure{kind: notApplied}
 		})
-		_, mayLeave := searchAfterRefusal(background, s, "http://ids.test")
+		_, mayLeave := searchAfterStatus(background, s, "http://ids.test", http.StatusOK)
 		equal(t, mayLeave, want)
+		_, mayLeave = searchAfterRefusal(background, s, "http://ids.test")
+		equal(t, mayLeave, false)
 	}
 }
 

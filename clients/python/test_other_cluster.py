@@ -127,6 +127,15 @@ class Refusals(ClusterCase):
 
                 self.assertEqual(isinstance(self.attempt(client, url), Failure), stays)
 
+    def test_quota_behind_a_balancer_keeps_the_client_if_a_newer_node_has_refused(self):
+        client = self.used_client(lambda: None)
+        balancer = self.foreign_node()
+        self.answer(client, balancer)
+        balancer.other_faults[STATUS].insert(0, say(problem(429, "quota")))
+
+        self.assertIsInstance(self.attempt(client), Failure)
+        self.assertEqual(balancer.names, [(LEASE.path, OWN)])
+
     def test_url_that_does_not_respond_to_the_status_request_is_not_followed(self):
         client = self.used_client(lambda: None)
         self.server.faults.append(say(REFUSAL))

@@ -34,6 +34,8 @@ interface Status {
 interface Inquiry {
   /** The address that has refused, if the URL has a host name. */
   readonly refusingAddress: string | undefined;
+  /** Whether an older node has served the request, and so applies its own limits. */
+  readonly wasServed: boolean;
   readonly refreshWaitMs: number;
   readonly deadlineMs: number;
   readonly failedNodes: readonly string[];
@@ -138,13 +140,14 @@ export class OtherCluster {
 
     const deadlineMs = request.deadline?.totalMs ?? timeoutMs;
     const own = this.#fence.expected ?? cluster;
-    const inquiry = { refusingAddress, refreshWaitMs, deadlineMs, failedNodes, until, signal };
+    const wasServed = result.kind === "success";
+    const inquiry = { refusingAddress, wasServed, refreshWaitMs, deadlineMs, failedNodes, until, signal };
     const target = await this.#findTarget(node, own, inquiry);
     if (!target) return notSent(node, result);
 
     if (this.#fence.pinned === undefined) {
-      // An older node has already served the request, and a further one could exceed the token's quota.
-      if (result.kind === "success" && target.hasRefused) return result;
+      // A further request could exceed the token's quota.
+      if (wasServed && target.hasRefused) return result;
       return this.#sender.attempt(node, request, until - now(), { address: target.address });
     }
     // The fence and the retry loop already have an error for the response of an older node.
@@ -228,7 +231,7 @@ export class OtherCluster {
    * the attempt ends first, or no address of that URL has responded.
    */
   async #findTarget(refusing: string, cluster: string, inquiry: Inquiry): Promise<Status | undefined> {
-    const { refusingAddress, refreshWaitMs, deadlineMs, failedNodes, until, signal } = inquiry;
+    const { refusingAddress, wasServed, refreshWaitMs, deadlineMs, failedNodes, until, signal } = inquiry;
     if (signal?.aborted) return undefined;
     const { configured, known } = this.#nodes;
     const nodes = this.#fence.pinned === undefined && configured.includes(refusing) ? configured : known;
@@ -245,8 +248,7 @@ export class OtherCluster {
       signal: over.signal,
     } as const;
     const runs = ({ node, result, hasRefused }: Status): boolean => {
-      // An older node of the other cluster applies its own limits.
-      if (hasRefused && isLimited(result)) return false;
+      if (hasRefused && wasServed && isLimited(result)) return false;
       return stillRuns(result, cluster, node === refusing || failedNodes.includes(node));
     };
     const queryAddress = async (node: string, address: string | undefined): Promise<Status> => {

@@ -108,8 +108,8 @@ async function outage(t, { options, tls, addresses = [FIRST] } = {}) {
 function failsWith(client, cause) {
   return waitUntil(async () => {
     const { name, message } = await client.lease("photos", 1, { deadlineMs: 300 }).catch((error) => error);
-    assert.equal(name, "Unavailable");
-    return cause.test(message);
+    assert.match(name, /^(Unavailable|UnknownOutcome)$/);
+    return name === "Unavailable" && cause.test(message);
   });
 }
 

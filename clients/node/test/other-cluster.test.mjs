@@ -100,6 +100,15 @@ for (const code of ["quota", "overloaded"]) {
   });
 }
 
+test("a quota behind a balancer keeps the client if the refusal came from a newer node", async (t) => {
+  const responses = [error(409, "other_cluster"), error(429, "quota", true), grant(OWN, 2)];
+  const { client, requests } = await running(t, { a: () => responses.shift() });
+
+  await client.lease("photos");
+
+  assert.equal(requests.at(-1).headers["highwater-cluster"], OWN.cluster);
+});
+
 test("a client does not leave for a URL that has not responded to the status request", async (t) => {
   const responses = [error(409, "other_cluster"), undefined, grant(OWN, 2)];
   const { client, requests } = await running(t, { a: () => responses.shift() });

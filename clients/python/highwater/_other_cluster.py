@@ -48,7 +48,7 @@ class OtherClusterGuard:
         if attempt.dns_error is not None and (dns_error := await self._resolver.confirm(attempt, refused_since)):
             return _unconfirmed(attempt.node, reason, dns_error)
 
-        address = await self._address_to_follow(attempt, deadline, failed_nodes)
+        address = await self._address_to_follow(attempt, result, deadline, failed_nodes)
         if address is None:
             return refusal
         is_kept = isinstance(result, Response) and address == attempt.address
@@ -145,7 +145,7 @@ class OtherClusterGuard:
         return result._replace(text=text, hint=DNS_HINT)
 
     async def _address_to_follow(
-        self, refused: Attempt, deadline: Deadline, failed_nodes: Collection[str]
+        self, refused: Attempt, refusal: Result, deadline: Deadline, failed_nodes: Collection[str]
     ) -> Address | None:
         """Returns an address of the refused URL that responds, unless the client's cluster may still run."""
         router = self._router
@@ -161,8 +161,8 @@ class OtherClusterGuard:
             while ended := await statuses.next_result():
                 attempt, result = ended
                 has_refused = (attempt.node, attempt.address) == (refused.node, refused.address)
-                # An older node of the other cluster applies its own limits.
-                is_evidence = not (has_refused and _is_limited(result))
+                # An older node of the other cluster serves the request, and applies its own limits.
+                is_evidence = not (has_refused and isinstance(refusal, Response) and _is_limited(result))
                 if is_evidence and still_runs(result, refused.cluster, has_failed=attempt.node in failed):
                     return None
                 if attempt.node == refused.node and attempt.address and _is_http_response(result):

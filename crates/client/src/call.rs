@@ -92,14 +92,14 @@ impl Client {
             Box::pin(self.check_cluster(deadline)).await?;
         }
         let known = shared.nodes.usable();
-        let chosen_by_dns = self.prefer_answers_from_dns(&known);
+        let chosen_by_dns = self.first_node_by_dns(&known);
         let checked = CheckedAddresses::default();
         let mut call = Call {
             client: self,
             request: &request,
             checked: &checked,
             deadline,
-            rotation: shared.nodes.rotation(&known),
+            rotation: shared.nodes.rotation(&known, chosen_by_dns),
             in_flight: InFlight::new(self.deadline),
             attempts: 0,
             awaited: None,
@@ -111,9 +111,9 @@ impl Client {
         call.run(facts).await
     }
 
-    /// Starts the next call at the node to which DNS points, so that the client leaves the old
-    /// cluster after a switch. Returns that node, unless the call would start there anyway.
-    fn prefer_answers_from_dns<'a>(&self, known: &'a NodeList) -> Option<&'a NodeUrl> {
+    /// Returns the node to which DNS points, unless a call would start there anyway. The client
+    /// then leaves the old cluster after a switch.
+    fn first_node_by_dns<'a>(&self, known: &'a NodeList) -> Option<&'a NodeUrl> {
         let Shared {
             nodes, resolver, ..
         } = self.shared();
@@ -127,7 +127,6 @@ impl Client {
             }
             None => return None,
         };
-        nodes.prefer(chosen);
         (chosen != first).then_some(chosen)
     }
 }

@@ -303,12 +303,17 @@ impl Nodes {
         }
     }
 
-    /// Returns the node order for one call.
-    pub(crate) fn rotation<'a>(&'a self, known: &'a NodeList) -> Rotation<'a> {
-        let begin = match self.spread {
+    /// Returns the node order for one call. `first` replaces the usual first node for only that call.
+    pub(crate) fn rotation<'a>(
+        &'a self,
+        known: &'a NodeList,
+        first: Option<&NodeUrl>,
+    ) -> Rotation<'a> {
+        let chosen = first.and_then(|first| known.iter().position(|url| url == first));
+        let begin = chosen.unwrap_or_else(|| match self.spread {
             Spread::Sticky => self.begin.load(Ordering::Relaxed),
             Spread::RoundRobin => self.begin.fetch_add(1, Ordering::Relaxed),
-        };
+        });
         let count = known.rest.len() + 1;
         let now = Instant::now();
         let candidate = |(index, url)| Candidate {
@@ -460,6 +465,16 @@ mod tests {
             nodes.learn(urls(members));
         }
         nodes.known().iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn first_node_of_one_call_does_not_move_the_others() {
+        let listed = urls(&["a:1", "b:1"]);
+        let nodes = Nodes::new(listed.clone(), Spread::Sticky).unwrap();
+        let known = nodes.known();
+
+        assert_eq!(nodes.rotation(&known, listed.last()).next().url, &listed[1]);
+        assert_eq!(nodes.rotation(&known, None).next().url, &listed[0]);
     }
 
     #[test]

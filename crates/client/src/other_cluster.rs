@@ -118,8 +118,8 @@ struct Query {
     authorization: Option<HeaderValue>,
     /// Whether an attempt of the call has failed at this URL.
     has_failed: bool,
-    /// The address of this URL that has just refused.
-    refused: Option<IpAddr>,
+    /// The address of this URL at which an older node of another cluster has served the request.
+    served_at: Option<IpAddr>,
     deadline: Instant,
 }
 
@@ -158,7 +158,9 @@ impl Client {
         if reply.source == Source::LastAddress && !confirmed.await {
             return failure(reply, not_at_last_address("it leads to another cluster"));
         }
-        let search = Box::pin(self.search(cluster, attempt, reply.address(), failed));
+        let is_served = matches!(reply.outcome, AttemptOutcome::Success(_));
+        let served_at = reply.address().filter(|_| is_served).map(|it| it.ip());
+        let search = Box::pin(self.search(cluster, attempt, served_at, failed));
         let Ok(Search::NotFound(Some(address))) = timeout_at(attempt.deadline, search).await else {
             // A client that has met only a minority of its nodes may be the one in the wrong cluster.
             self.shared().check.repeat_if_provisional();
@@ -168,9 +170,8 @@ impl Client {
         if self.shared().fence.pinned().is_some() && !attempt.request.is_lease() {
             return pin_error(reply.outcome, attempt.node, cluster);
         }
-        // An older node has served the request, and another one could exceed the token's quota.
-        let is_same = reply.address().is_some_and(|it| it.ip() == address.ip());
-        if is_same && matches!(reply.outcome, AttemptOutcome::Success(_)) {
+        // A further request could exceed the token's quota.
+        if served_at == Some(address.ip()) {
             return reply.outcome;
         }
         let unnamed = Attempt {
@@ -203,13 +204,13 @@ impl Client {
         !credentials.reload(rejected, attempt.deadline).await
     }
 
-    /// Searches for the client's cluster after the attempt's URL has refused at the address
-    /// `refused`. If it is not found, returns an address of that URL.
+    /// Searches for the client's cluster after the attempt's URL has refused. If it is not found,
+    /// returns an address of that URL.
     async fn search(
         &self,
         cluster: &str,
         attempt: &Attempt<'_>,
-        refused: Option<SocketAddr>,
+        served_at: Option<IpAddr>,
         failed: &[&NodeUrl],
     ) -> Search {
         let shared = self.shared();
@@ -227,7 +228,7 @@ impl Client {
             let query = Query {
                 client: self.clone(),
                 has_failed: has_refused || failed.contains(&&node),
-                refused: refused.filter(|_| has_refused).map(|it| it.ip()),
+                served_at: served_at.filter(|_| has_refused),
                 node,
                 cluster: cluster.to_owned(),
                 authorization: attempt.authorization.clone(),
@@ -264,7 +265,7 @@ impl Query {
             match presence {
                 Presence::Runs => return Search::Found,
                 // An older node of the other cluster applies its own limits.
-                Presence::Limited if self.refused != Some(address.ip()) => return Search::Found,
+                Presence::Limited if self.served_at != Some(address.ip()) => return Search::Found,
                 Presence::Hidden if !self.has_failed => return Search::Found,
                 Presence::OtherCluster | Presence::Limited => responded = Some(address),
                 Presence::Hidden | Presence::Absent => responded = responded.or(Some(address)),

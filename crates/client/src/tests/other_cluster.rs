@@ -15,6 +15,11 @@ fn refusal() -> Reply {
     rejected(409, "other_cluster")
 }
 
+/// Returns a quota error that a later attempt may pass.
+fn over_quota() -> Reply {
+    rejected_with(429, "quota", "ids_per_second", 1_000.into())
+}
+
 /// Returns the status of the cluster `c`, with the role and reachability of each member.
 fn status(members: &[(&str, bool)], late: &[u64]) -> Reply {
     let member = |(id, (role, reachable))| serde_json::json!({"id": id, "role": role, "reachable": reachable});
@@ -41,7 +46,7 @@ async fn client_leaves_its_cluster_only_if_no_listed_url_has_a_quorum() {
     let cases = [
         ("an election", status(&[down, up, up], &[]), "c"),
         ("a late voter", status(&[down, down, up], &[2]), "c"),
-        ("a request limit", rejected(429, "quota"), "c"),
+        ("a request limit", over_quota(), "c"),
         ("overload", rejected(503, "overloaded"), "c"),
         ("a proxy for leases", http_reply(404, "no route"), "c"),
         ("an agent", rejected(404, "unknown_path"), "c"),
@@ -78,6 +83,20 @@ async fn client_leaves_its_cluster_only_if_no_listed_url_has_a_quorum() {
 
             assert_eq!(grant.cluster(), expected, "{case}");
         }
+    }
+}
+
+/// A newer node refuses before it applies a limit, so the URL must also lead to another node.
+#[tokio::test]
+async fn quota_at_the_refusing_address_keeps_the_client_unless_an_older_node_has_granted() {
+    for (refused, expected) in [(refusal(), "c"), (grant_from("new", 2, 100), "new")] {
+        let stub = Stub::start([granted(), refused, granted_from(4, "")]).await;
+        let client = running_client(Client::builder(), &[&stub]).await;
+        stub.reply_to_probes([over_quota()]);
+
+        assert_eq!(lease(&client).await.unwrap().cluster(), expected);
+
+        assert!(!stub.named_clusters()[1..].contains(&None));
     }
 }
 

@@ -107,8 +107,9 @@ final class StatusPoll {
         Attempt attempt = register(Attempt.direct(node, address, start, until));
         Reply reply = sender.sendWithoutReload(Request.CLUSTER, attempt, cluster);
         boolean isRefusingUrl = node.equals(refused.node);
-        // An older node of the other cluster applies its own limits.
-        boolean isEvidence = !(isRefusingUrl && refusal.isFrom(address) && isLimited(reply));
+        // An older node of the other cluster serves the request, and applies its own limits.
+        boolean hasServed = isRefusingUrl && refusal.isFrom(address) && refusal.kind() == Reply.Kind.SUCCESS;
+        boolean isEvidence = !(hasServed && isLimited(reply));
         // A request that discardAll or close has ended is no evidence against the cluster.
         if (attempt.isCancelled() || sender.isClosed()
                 || isEvidence && stillRuns(reply, cluster, isRefusingUrl || refused.failedNodes.contains(node))) {

@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import highwater.Transport.NoResponse;
 import highwater.Transport.Response;
 import java.net.InetAddress;
+import java.net.InetSocketAddress;
 import java.util.List;
 import java.util.Map;
 import java.util.Set;
@@ -38,6 +39,8 @@ class OtherClusterTest extends Support {
     private final List<Sent> leases = new CopyOnWriteArrayList<>();
     private final Sender sender = new Sender(this::serve, new Token(null, null));
     private final Fence fence = new Fence(null);
+    /** The address that responds to leases, or null if it is unknown. */
+    private Transport.Source leaseSource;
     private long timeLeft = 10 * PATIENCE.toMillis();
 
     private static Response status(String cluster, String late, String... members) {
@@ -49,7 +52,9 @@ class OtherClusterTest extends Support {
             throws NoResponse {
         if (method.equals("POST")) {
             leases.add(new Sent(attempt, headers));
-            return headers.containsKey("highwater-cluster") ? rejection("other_cluster") : status("restored", "");
+            Response response =
+                    headers.containsKey("highwater-cluster") ? rejection("other_cluster") : status("restored", "");
+            return new Response(response.status(), response.headers(), response.body(), leaseSource);
         }
         Behavior behavior = statuses.get(attempt.node.host() + " " + attempt.address.getAddress().getHostAddress());
         if (behavior == null) {
@@ -97,6 +102,14 @@ class OtherClusterTest extends Support {
                 status(OWN, "", UP, learner.formatted(false)));
         assertRuns(false, false, MINORITY, status(OWN, "", UP, DOWN), status(OWN, ""), status("other", "", UP),
                 status(OWN, "3", UP, DOWN, learner.formatted(true)));
+    }
+
+    @Test
+    void quotaBehindBalancerKeepsClientIfNewerNodeHasRefused() {
+        leaseSource = new Transport.Source(new InetSocketAddress("127.0.0.1", REFUSING.port()), false);
+        onStatus(REFUSING, 1, attempt -> retryable("quota", 1));
+
+        assertSkipped(lease());
     }
 
     @Test
