@@ -168,7 +168,25 @@ pub(crate) struct Socket {
 }
 
 /// The TCP segment size on Ethernet, which applies if a connection does not report its own.
-const ETHERNET_SEGMENT_BYTES: usize = 1_460;
+const ETHERNET_SEGMENT_BYTES: u16 = 1_460;
+/// The same size over IPv6, whose header is longer.
+const ETHERNET_IPV6_SEGMENT_BYTES: u16 = 1_440;
+
+/// Binds a listener whose connections use no jumbo frames, in either direction. A path that drops
+/// only those frames then blocks no connection, and its check needs only a standard frame.
+///
+/// The node that dials sets no limit. It may reach a proxy or an older release, whose jumbo frames
+/// its check must cover.
+pub(crate) fn bind_without_jumbo_frames(at: SocketAddr) -> io::Result<std::net::TcpListener> {
+    let listener = std::net::TcpListener::bind(at)?;
+    let segment_bytes = match at {
+        SocketAddr::V4(_) => ETHERNET_SEGMENT_BYTES,
+        SocketAddr::V6(_) => ETHERNET_IPV6_SEGMENT_BYTES,
+    };
+    // A kernel may reject the option. The peers then use and check the larger size.
+    drop(socket2::SockRef::from(&listener).set_tcp_mss(segment_bytes.into()));
+    Ok(listener)
+}
 
 impl Socket {
     /// Creates a connection from its read and write halves.
@@ -180,7 +198,7 @@ impl Socket {
             reads: Box::new(reads),
             writes: Box::new(writes),
             peer,
-            segment_bytes: ETHERNET_SEGMENT_BYTES,
+            segment_bytes: ETHERNET_SEGMENT_BYTES.into(),
         }
     }
 
@@ -235,7 +253,7 @@ impl TryFrom<TcpStream> for Socket {
         let segment_bytes = socket2::SockRef::from(&stream).tcp_mss().ok();
         let segment_bytes = segment_bytes.and_then(|bytes| usize::try_from(bytes).ok());
         Ok(Self {
-            segment_bytes: segment_bytes.unwrap_or(ETHERNET_SEGMENT_BYTES),
+            segment_bytes: segment_bytes.unwrap_or(ETHERNET_SEGMENT_BYTES.into()),
             ..Self::new(stream.into_split(), peer)
         })
     }

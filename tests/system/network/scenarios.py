@@ -29,11 +29,14 @@ from faults import (
 from model import ESTABLISH_SECONDS
 from name_servers import RESOLVER_TIMEOUT
 from tolerance import QUERY_LOSS_SECONDS
+from topology import set_mtu
 from trial import STATUS_SECONDS, Trial, note
 from violation import Property, Violation
 from watch import expect_no_alarm
 
 MTU = 1450
+ETHERNET_MTU = 1500
+JUMBO_MTU = 9000
 # The elections that do not yet count as a series. A busy machine can cause an election at any moment.
 ELECTIONS_MAX = 2
 OBSERVATION_SECONDS = 30
@@ -83,6 +86,27 @@ def follower_without_entries_is_no_spare(trial: Trial) -> None:
     trial.change(add=[BlackHole(one_way([leader, other], [stuck]), MTU)])
     trial.expect_grants()
     trial.stop_approved_node([other, leader, stuck], SIGTERM)
+
+
+def start_with_jumbo_frames(trial: Trial) -> None:
+    for node in trial.nodes:
+        set_mtu(node, JUMBO_MTU)
+    trial.start()
+
+
+def lost_jumbo_frames_cause_no_alarm(trial: Trial) -> None:
+    start_with_jumbo_frames(trial)
+    with expect_no_alarm(trial):
+        trial.change(add=[BlackHole(all_pairs(trial.nodes), ETHERNET_MTU)])
+        trial.check_health_report()
+
+
+def hosts_with_jumbo_frames_report_lost_standard_frames(trial: Trial) -> None:
+    start_with_jumbo_frames(trial)
+    leader, follower, other = trial.by_role()
+    trial.change(add=[BlackHole(both_ways([follower], [other]), MTU)])
+    if not trial.wait_until(lambda: "MTU" in trial.status(leader, "--check")[1], trial.state_began + WARNING_TIMEOUT):
+        raise Violation(Property.REPORTED, f"no node warns about the MTU after {WARNING_TIMEOUT} s")
 
 
 def leader_changes_without_new_connections(trial: Trial) -> None:
@@ -211,6 +235,8 @@ SCENARIOS: dict[Callable[[Trial], None], tuple[int, ...]] = {
     leader_loses_large_packets: (3, 5),
     leader_and_follower_lose_large_packets: (5,),
     follower_without_entries_is_no_spare: (3,),
+    lost_jumbo_frames_cause_no_alarm: (3,),
+    hosts_with_jumbo_frames_report_lost_standard_frames: (3,),
     leader_changes_without_new_connections: (3, 5),
     leader_stays_if_no_voter_can_dial: (3,),
     leader_stays_if_preferred_voter_cannot_dial: (3,),

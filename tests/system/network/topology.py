@@ -78,6 +78,12 @@ def replace_file(path: str, text: str) -> None:
     run("mount", "--bind", str(source), str(target))
 
 
+def set_mtu(node: int, mtu: int) -> None:
+    """Sets the MTU at both ends of a node's link."""
+    run("ip", "link", "set", interface(node), "mtu", str(mtu))
+    run(*at_node(node), "ip", "link", "set", "eth0", "mtu", str(mtu))
+
+
 def add_host(node: int) -> None:
     gateway = f"10.1.{node}.1"
     router_side = [

@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::ServerError;
 use crate::config::{Config, Exposure, ListenerKind, Protocol};
 use crate::consensus::MemberAddresses;
+use crate::host;
 use crate::store::READY_NAME;
 use crate::types::{Address, NodeId};
 
@@ -192,7 +193,12 @@ struct ReadyFile {
 impl BoundSocket {
     fn bind(kind: ListenerKind, configured: &Address, at: SocketAddr) -> Result<Self, ServerError> {
         let configured = configured.clone();
-        match TcpListener::bind(at) {
+        let bound = if kind == ListenerKind::Peers {
+            host::bind_without_jumbo_frames(at)
+        } else {
+            TcpListener::bind(at)
+        };
+        match bound {
             Ok(listener) => Ok(Self {
                 kind,
                 configured,

@@ -24,8 +24,7 @@ use tokio::time::{sleep, timeout};
 use super::channel::Channel;
 use super::frame::{Connection, padded_ping};
 
-/// The time between checks. It is the same for jumbo frames, because the status needs up to 5 s more
-/// and must show a fault within 10 s.
+/// The time between checks. The status needs up to 5 s more, and must show a fault within 10 s.
 const INTERVAL: Duration = Duration::from_secs(4);
 /// The time between checks that are requested.
 const REQUESTED_INTERVAL: Duration = Duration::from_secs(2);

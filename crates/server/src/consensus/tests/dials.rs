@@ -7,7 +7,7 @@ use highwater_common::dns::{Answer, LookupError, LookupFault};
 use super::*;
 use crate::consensus::peer::dial::Dial;
 use crate::consensus::peer::handshake::HandshakeError;
-use crate::host::Socket;
+use crate::host::{Socket, bind_without_jumbo_frames};
 
 fn outdated(addresses: &[SocketAddr]) -> Answer {
     Answer {
@@ -105,4 +105,21 @@ async fn later_address_is_used_if_the_earlier_ones_refuse_or_are_silent() {
     let socket = with_timeout(Socket::open(&addresses)).await.unwrap();
 
     assert_eq!(socket.peer, address);
+}
+
+/// The loopback interface allows much larger frames than Ethernet does.
+#[tokio::test]
+async fn dialing_node_avoids_jumbo_frames_only_if_the_listener_does() {
+    let peer = bind_without_jumbo_frames(([127, 0, 0, 1], 0).into()).unwrap();
+    let peer_address = peer.local_addr().unwrap();
+    let (_proxy, proxy_address) = free_socket().await;
+
+    let to_peer = with_timeout(Socket::open(&[peer_address])).await.unwrap();
+    let to_proxy = with_timeout(Socket::open(&[proxy_address])).await.unwrap();
+
+    assert!(
+        (1_400..=1_460).contains(&to_peer.segment_bytes),
+        "{to_peer:?}"
+    );
+    assert!(to_proxy.segment_bytes > 9_000, "{to_proxy:?}");
 }
