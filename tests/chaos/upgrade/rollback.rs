@@ -162,13 +162,21 @@ async fn wait_for_supported_level(admin: &Client) -> u32 {
 /// Waits until the running nodes have purged entries that the stopped node lacks, so that it needs
 /// a snapshot.
 async fn wait_until_log_is_purged(admin: &Client, stopped: u64) {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let mut deadline = Instant::now() + WAIT_TIMEOUT;
     let mut first_missing = None;
+    let mut last_applied = None;
     loop {
         let mut members = admin.cluster().await.unwrap().members;
         members.retain(|member| member.id != stopped);
         let applied = members.iter().filter_map(|member| member.applied_index);
-        first_missing = first_missing.or(applied.max());
+        let applied = applied.max();
+        first_missing = first_missing.or(applied);
+        // A slow machine may take any time to write the entries that lead to the next snapshots.
+        let enough = first_missing.map(|missing| missing + 2 * SNAPSHOT_ENTRIES);
+        if applied > last_applied && applied <= enough {
+            last_applied = applied;
+            deadline = Instant::now() + WAIT_TIMEOUT;
+        }
         let snapshots = members.iter().map(|member| member.snapshot_index);
         // `None` sorts first, so this is `None` until every member has a snapshot.
         let oldest_snapshot = snapshots.min().flatten();
