@@ -356,6 +356,19 @@ def lease_headers(highwater: Highwater, url: str) -> Facts:
             yield f"{subject} header Idempotency-Replayed"
 
 
+def cluster_header(highwater: Highwater, url: str) -> Facts:
+    """Lists the responses to requests that name a cluster. A client uses them to recognize another cluster."""
+    own = highwater.request("GET", f"{url}/v1/cluster").json()["cluster"]
+    for name, cluster in [("its own", own), ("another", "1" * 32)]:
+        for method, path in [("GET", "/v1/cluster"), ("POST", "/v1/sequences/p/leases?timeout=60s")]:
+            response = highwater.request(method, url + path, None, {"Highwater-Cluster": cluster})
+            subject = f"node {method} {path} with {name} cluster in Highwater-Cluster:"
+            yield f"{subject} {response.status}"
+            if response.status >= 400:
+                yield f"{subject} {response.json()['code']}"
+                yield from fields(f"{subject} ", response.json())
+
+
 def metrics(text: str) -> Facts:
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", text, re.MULTILINE):
         yield f"metric {name}: {kind}"
@@ -455,6 +468,7 @@ def running_node(highwater: Highwater) -> Facts:
         wait_until("the rate of p and the round trip to the learner are known", lease_until_measured)
         yield from requests(highwater, "node", url, REQUESTS)
         yield from lease_headers(highwater, url)
+        yield from cluster_header(highwater, url)
         wait_until(
             "the lead of time-js is known", lambda: "ahead_seconds{" in highwater.request("GET", f"{url}/metrics").text
         )
