@@ -12,8 +12,8 @@ from nodes import PATIENCE, Case, Node, cli
 from orm_support import class_scope
 from postgres import Postgres, programs
 from psycopg import errors
-from pages import block, commands, output_pattern, span
-from shard_pages import BUFFERED_RENUMBERING, GUIDE, REFERENCE, RELEASED_RETURN, RUNBOOKS
+from pages import block, commands, output_pattern, section, span
+from shard_pages import BUFFERED_RENUMBERING, GUARANTEES, GUIDE, REFERENCE, RELEASED_RETURN, RUNBOOKS
 from shards import INSERT
 
 Printed = namedtuple("Printed", "output screen")
@@ -402,6 +402,39 @@ class NativeRecipes(Pages):
             self.assert_shared(self.sql(INSERT, copies))
             self.shell("dropdb staging1 && dropdb staging2")
         self.assertEqual(json.loads(self.shell(show).output)["high"], mark)
+
+    def test_staging_is_refreshed_in_place_after_the_step_that_the_guide_gives(self) -> None:
+        self.create()
+        self.shell(f"{CONVERT} --native")
+        self.shell("createdb staging1 && createdb staging2")
+        self.addCleanup(self.shell, "dropdb staging1 && dropdb staging2")
+        guide = section(GUIDE, "Staging copies")
+        ((step, _),) = commands(block(GUIDE, "Staging copies", "console"))
+        restore = span(guide, "pg_restore --clean ")
+        refresh = f"for n in 1 2; do pg_dump -Fc shard$n | {restore} -d staging$n || exit; done"
+        self.shell(f"date() {{ echo 1; }}; {refresh}; {step}")
+        self.sql(INSERT)
+
+        self.shell(span(guide, "highwater postgres uninstall"))
+        self.shell(f"date() {{ echo 2; }}; {refresh}; {step}")
+
+        self.assertEqual(self.sql("TABLE photos", ["staging1", "staging2"]), self.sql("TABLE photos"))
+        self.assertNotIn("warning", self.shell(CHECK.replace("shard", "staging")).screen)
+        self.assert_shared(self.sql(INSERT, ["staging1", "staging2"]))
+        self.assertIn("cannot drop schema highwater", self.shell(refresh, code=1).screen)
+
+    def test_precaution_keeps_a_rewound_shard_from_repeating_ids(self) -> None:
+        self.create()
+        self.shell(f"{CONVERT} --native")
+        self.shell("pg_dump --data-only shard2 > earlier.sql")
+        lost = self.sql(INSERT)
+        self.shell("psql -Xq shard2 -v ON_ERROR_STOP=1 -c 'TRUNCATE photos' -f earlier.sql")
+        self.shell(CHECK)
+        (precaution,) = (row for row in section(GUARANTEES, "Precautions").splitlines() if "earlier state" in row)
+
+        self.shell(f"{span(precaution, 'highwater postgres convert')} shard2 --yes")
+
+        self.assert_shared(lost + self.sql(INSERT))
 
     def test_runbook_renews_one_shard(self):
         self.create()
