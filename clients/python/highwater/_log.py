@@ -14,7 +14,9 @@ import atexit
 import logging
 import os
 import sys
+import threading
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from types import FrameType
@@ -22,16 +24,19 @@ from typing import Any
 
 from ._jobs import CooperativeJob, Run
 from ._polling import Pause
-from ._runtime import Scheduler, green_library, green_threads, must_bypass_patch, now
+from ._runtime import Scheduler, green_library, green_threads, must_bypass_patch, now, unpatched
 
 # An error, a close and a call in a child of `multiprocessing` wait for the handlers until their thread has run for this many
-# seconds. The process's exit waits this long for each message.
+# seconds. The process's exit waits this long for each message. A fork waits until the message in progress is this old.
 _HANDLERS_WAIT_MAX = 0.25
-_EXIT_POLL_SECONDS = 0.005
+_POLL_SECONDS = 0.005
 # A finalizer of `multiprocessing` with a higher priority runs earlier. A queue, which a handler may use, closes at 10.
 _EXIT_PRIORITY = 100
 # The attributes that a record takes from the time, thread and task of its creation.
 _ORIGIN = ("created", "msecs", "relativeCreated", "thread", "threadName", "taskName")
+
+# Green threads share the id of their OS thread. Some systems have no native ids.
+_os_thread = getattr(threading, "get_native_id", threading.get_ident)
 
 _logger = logging.getLogger("highwater")
 _logger.addHandler(logging.NullHandler())
@@ -117,7 +122,7 @@ class _Writer(CooperativeJob[None]):
     """The thread that runs the handlers. It exists only while there are messages."""
 
     def __init__(self) -> None:
-        super().__init__("highwater-log", self.run_handlers)
+        super().__init__("highwater-log", self._run_between_forks)
         self.latest: Run[None] | None = None
         self._handled = 0  # the number of messages
         self._handled_at = 0.0
@@ -131,16 +136,9 @@ class _Writer(CooperativeJob[None]):
         return run is not None
 
     def run_handlers(self) -> None:
+        """Runs the handlers in the caller. It must not wait for a fork, which may need a lock that the caller holds."""
         while _pending and not must_bypass_patch():
-            try:
-                message = _pending.popleft()
-            except IndexError:  # another thread took the last message
-                return
-            try:
-                message.handle()
-            finally:
-                self._handled += 1
-                self._handled_at = now()
+            self._handle_next()
 
     def drain(self) -> None:
         """Waits until the handlers have processed the messages so far, or until one of them blocks."""
@@ -150,10 +148,69 @@ class _Writer(CooperativeJob[None]):
                 run = self.latest
                 if run is None or now() >= max(run.started, self._handled_at) + _HANDLERS_WAIT_MAX:
                     return
-                Pause(now() + _EXIT_POLL_SECONDS).block()
+                Pause(now() + _POLL_SECONDS).block()
+
+    def _run_between_forks(self) -> None:
+        while _pending and not must_bypass_patch():
+            _fork_guard.run_or_pause(self._handle_next)
+
+    def _handle_next(self) -> None:
+        try:
+            message = _pending.popleft()
+        except IndexError:  # another thread took the last message
+            return
+        try:
+            message.handle()
+        finally:
+            self._handled += 1
+            self._handled_at = now()
 
     def _after_run(self) -> None:
         flush_deferred()  # a handler has raised an error, or a message arrived as the run ended
+
+
+class _ForkGuard:
+    """Keeps a fork from copying a lock that the writer holds, such as a file's. No thread of the child would release it.
+
+    A fork and the writer each announce themselves before they check for the other, so at least one of them waits.
+    """
+
+    def __init__(self) -> None:
+        self._forks: list[int] = []  # the process id, once for each fork in progress
+        self._writes: dict[int, float] = {}  # the start of the message in progress, by OS thread
+        if hasattr(os, "register_at_fork"):
+            # This `before` hook precedes that of `logging`, which takes a lock that a handler may need.
+            # A signal cannot interrupt the built-in `pop`, so it cannot leave the writer paused.
+            os.register_at_fork(before=self._before_fork, after_in_parent=self._forks.pop, after_in_child=self._reset)
+
+    def run_or_pause(self, write: Callable[[], None]) -> None:
+        """Calls `write`, unless a fork is in progress. In that case, returns after the fork."""
+        thread = _os_thread()
+        self._writes[thread] = now()
+        try:
+            if not self._is_forking():
+                write()
+        finally:
+            self._writes.pop(thread, None)
+        while _pending and self._is_forking():
+            Pause(now() + _POLL_SECONDS).block()
+
+    def _is_forking(self) -> bool:
+        return os.getpid() in self._forks  # a fork from C does not reset the list
+
+    def _before_fork(self) -> None:
+        self._forks.append(os.getpid())
+        for thread, started in self._writes.copy().items():
+            # A handler that forks cannot finish first, and neither can a green thread of the forking OS thread.
+            if thread == _os_thread():
+                continue
+            while self._writes.get(thread) == started and now() < started + _HANDLERS_WAIT_MAX:
+                # Other hooks may already hold locks, so no other green thread may run.
+                unpatched(green_library(), "time", "sleep")(_POLL_SECONDS)
+
+    def _reset(self) -> None:
+        self._forks.clear()
+        self._writes.clear()
 
 
 class _Exit:
@@ -181,4 +238,5 @@ class _Exit:
 
 
 _writer = _Writer()
+_fork_guard = _ForkGuard()
 _exit = _Exit()

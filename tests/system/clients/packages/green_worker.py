@@ -7,6 +7,7 @@ import signal
 import sys
 import tempfile
 import time
+from types import FrameType
 
 LIBRARY = sys.argv[1]
 SCENARIO = sys.argv[2]
@@ -255,6 +256,51 @@ def forked_while_connecting():
 
     highwater._http.Connection = Connection
     photos.lease()
+
+
+def forked_during_a_native_log_write() -> None:
+    """The fork waits for the write, but runs no other green thread, because other fork hooks may hold locks."""
+    logging = importlib.import_module("logging")
+    hub_calls = []
+
+    def record_hub_call(frame: FrameType, *_: object) -> None:
+        if frame.f_globals.get("__name__", "").startswith(f"{LIBRARY}.hub") and frame.f_code.co_name in ("sleep", "switch"):
+            hub_calls.append(frame.f_code.co_name)
+
+    importlib.import_module("held_log").start_write()
+    patch()
+    sys.setprofile(record_hub_call)
+    if os.fork() == 0:
+        signal.alarm(20)
+        logging.warning("in the child")
+        os._exit(0)
+    sys.setprofile(None)
+    assert os.wait()[1] == 0, "the child hung"
+    assert not hub_calls, hub_calls
+
+
+def forked_during_a_green_log_write() -> None:
+    """The handler cannot continue during the fork. A wait for it would exceed the test's timeout."""
+    patch()
+    logging = importlib.import_module("logging")
+    queue = importlib.import_module("queue")
+    module = importlib.import_module("highwater._log")
+    module._HANDLERS_WAIT_MAX = 600
+    arrived = queue.Queue()
+    allowed = queue.Queue()
+    handler = logging.Handler()
+    handler.emit = lambda record: (arrived.put(record.msg), allowed.get(timeout=20))
+    logging.basicConfig(handlers=[handler])
+    module.log(logging.WARNING, "first")
+    module.log(logging.WARNING, "second")
+    assert arrived.get(timeout=20) == "first"
+    if os.fork() == 0:
+        os._exit(0)
+    assert os.wait()[1] == 0
+    assert arrived.empty(), "the fork waited until the handler gave up"
+    allowed.put(None)
+    allowed.put(None)
+    assert arrived.get(timeout=20) == "second"
 
 
 globals()[SCENARIO]()

@@ -105,6 +105,8 @@ class GreenCase(RuntimeCase):
         "hedges_past_a_hung_node",
         "native_thread_hedges_past_a_hung_node",
         "select_not_patched",
+        "forked_during_a_native_log_write",
+        "forked_during_a_green_log_write",
     )
 
     def assert_scenarios_pass(self, library, tls):
