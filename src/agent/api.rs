@@ -16,7 +16,7 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{get, post};
-use highwater_client::{ClientError, NextError, Sequence};
+use highwater_client::{Client, ClientError, NextError, Sequence};
 use highwater_common::accept::wants_text;
 use highwater_common::sequence::{IdForm, Range};
 use highwater_common::wire::{
@@ -175,8 +175,9 @@ async fn discard(
 /// Reports ready if the cluster has a leader, or if at least one sequence is open and every open
 /// sequence has buffered ids.
 async fn ready(State(handles): State<Arc<Handles>>) -> Response {
-    let cluster_status = timeout(READY_TIMEOUT, handles.client().cluster()).await;
-    let has_leader = matches!(cluster_status, Ok(Ok(cluster)) if cluster.leader.is_some());
+    let read = |client: Client| async move { client.cluster().await };
+    let cluster_status = handles.client().read_within(READY_TIMEOUT, read).await;
+    let has_leader = matches!(cluster_status, Some(Ok(cluster)) if cluster.leader.is_some());
     let remaining = handles.remaining();
     let has_values = !remaining.is_empty() && remaining.iter().all(|open| open.remaining > 0);
     let body = ReadyBody {

@@ -214,9 +214,9 @@ impl NodeUrls {
     /// an error, because a pin must not make a read fail. `client` is the one that served the
     /// read, so it already avoids a frozen node.
     pub(super) fn compare_with_pin(&self, client: &Client, output: &Output) {
-        let query = async { tokio::time::timeout(ADVICE_TIMEOUT, client.cluster_id()).await };
+        let read = |client: Client| async move { client.cluster_id().await };
         if self.pin.cluster_id.is_some()
-            && let Ok(Ok(Ok(cluster))) = block_on(query)
+            && let Ok(Some(Ok(cluster))) = block_on(client.read_within(ADVICE_TIMEOUT, read))
         {
             self.pin.warn_of_mismatch(&cluster, output);
         }

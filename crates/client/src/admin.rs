@@ -1,11 +1,14 @@
 //! Requests that only the CLI and the nodes send.
 
+use std::time::Duration;
+
 use highwater_common::sequence::TokenName;
 use highwater_common::wire::{
     ClusterBody, ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, ProblemFacts,
     SequenceLimitBody, SetSequenceLimitBody,
 };
 use reqwest::Method;
+use tokio::time::timeout;
 
 use crate::attempt::NODE_TIMEOUT_MIN;
 use crate::request::{Effect, Request};
@@ -13,6 +16,24 @@ use crate::response::{ChangeStatus, SuccessResponse};
 use crate::{Client, ClientError};
 
 impl Client {
+    /// Runs a read, and returns `None` if it takes longer than `limit`. Unlike a read that its
+    /// caller cancels, it can follow a restore while a listed host is silent.
+    ///
+    /// The client keeps its deadline. A shorter one would cut the cluster check short, and would
+    /// move other calls away from a healthy node whose status waits for a silent member.
+    #[doc(hidden)]
+    pub async fn read_within<F: Future>(
+        &self,
+        limit: Duration,
+        read: impl FnOnce(Self) -> F,
+    ) -> Option<F::Output> {
+        let client = Self {
+            read_limit: Some(limit),
+            ..self.clone()
+        };
+        timeout(limit, read(client)).await.ok()
+    }
+
     /// Returns the result of [`Client::cluster`] together with the state of a pending restore.
     #[doc(hidden)]
     pub async fn cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {

@@ -217,6 +217,7 @@ impl ClientBuilder {
         Ok(Client {
             state: Arc::new(PerProcess::new(State::new(Arc::new(shared), deadline)?)),
             deadline,
+            read_limit: None,
             reserve: self.reserve,
             transport: self.transport,
         })

@@ -86,6 +86,8 @@ const LOG_TARGET: &str = "highwater::client";
 pub struct Client {
     state: Arc<PerProcess<State>>,
     deadline: Duration,
+    /// The time after which [`Client::read_within`] cancels this clone's read.
+    read_limit: Option<Duration>,
     /// The reserve of a handle that has neither its own nor a `max_age`.
     reserve: Option<Duration>,
     transport: transport::Transport,

@@ -5,6 +5,7 @@
 //! See "Other clusters" in `docs/internals/clients.md`.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use highwater_common::connection::ConnectionFailure;
 use highwater_common::wire::{MemberRole, ProblemCode, ProblemFacts, hint};
@@ -174,9 +175,15 @@ impl Client {
         if served_at == Some(address.ip()) {
             return reply.outcome;
         }
+        // The search has had one half of a read's limit, so the node must respond in the other.
+        let deadline = match self.read_limit {
+            Some(limit) => attempt.deadline.min(Instant::now() + limit / 2),
+            None => attempt.deadline,
+        };
         let unnamed = Attempt {
             cluster: None,
             authorization: attempt.authorization.clone(),
+            deadline,
             ..*attempt
         };
         Box::pin(self.send_to_address(address, &unnamed, facts)).await
@@ -217,8 +224,12 @@ impl Client {
         // After a switch by DNS, the learned members still belong to the old cluster.
         let may_be_switch =
             shared.fence.pinned().is_none() && shared.nodes.is_configured(attempt.node);
+        let client = Self {
+            deadline: self.deadline.min(self.read_limit.unwrap_or(Duration::MAX)),
+            ..self.clone()
+        };
         // A share of the time left would shrink with each retry, until no node could respond.
-        let deadline = Instant::now() + self.deadline / 2;
+        let deadline = Instant::now() + client.deadline / 2;
         let mut queries = JoinSet::new();
         for node in self.nodes() {
             if may_be_switch && !shared.nodes.is_configured(&node) {
@@ -226,7 +237,7 @@ impl Client {
             }
             let has_refused = node == *attempt.node;
             let query = Query {
-                client: self.clone(),
+                client: client.clone(),
                 has_failed: has_refused || failed.contains(&&node),
                 served_at: served_at.filter(|_| has_refused),
                 node,

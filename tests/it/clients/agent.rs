@@ -12,16 +12,17 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::tempdir;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::time::timeout;
 
 use crate::support::agent::Agent;
+use crate::support::backup::{run_restore, take_backup};
 use crate::support::cluster::{
     HttpResponse, WAIT_TIMEOUT, client, create_sequence, program, send, send_unchanged,
     start_cluster,
 };
 use crate::support::node::{
-    assert_fails_with, highwater_command, run_to_exit, usage_failure, wait_for,
+    assert_fails_with, highwater_command, run_to_exit, usage_failure, wait_for, wait_until,
 };
 use crate::support::openapi::{AGENT_DOCUMENT, assert_described_in};
 use crate::support::process::wrapped_command;
@@ -571,6 +572,30 @@ async fn stays_ready_during_outage_while_ids_are_buffered() {
 
     assert_eq!(ready.status, 200, "{}", ready.text);
     assert_eq!(ready.json()["cluster_reachable"], false);
+}
+
+#[tokio::test]
+async fn becomes_ready_without_a_lease_after_a_restore_with_a_silent_host() {
+    let directory = tempdir().unwrap();
+    let mut cluster = one_node(directory.path()).await;
+    // The kernel accepts connections to this address, and nothing responds.
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut urls = cluster.urls();
+    urls.push(format!("http://{}", silent.local_addr().unwrap()));
+    let agent = Agent::start(&urls, &["--listen", "127.0.0.1:0"]).await;
+    assert_eq!(agent.post("p/leases", "", &[]).await.status, 201);
+    let backup = directory.path().join("backup");
+    take_backup(&urls[0], &backup);
+    cluster.kill(&[1]).await.unwrap();
+    let data_dir = cluster.data_dir(1).unwrap();
+    fs::remove_dir_all(&data_dir).unwrap();
+    let restored = run_restore(&backup, &data_dir, &["--advance-suggested"]);
+    assert_eq!(restored.exit, 0, "{}", restored.err);
+
+    cluster.start_all().unwrap();
+
+    let is_ready = async || agent.ready().await.status == 200;
+    wait_until("the agent is ready", is_ready).await;
 }
 
 #[tokio::test]

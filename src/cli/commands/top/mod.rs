@@ -24,7 +24,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use serde::Serialize;
 use tokio::runtime::Runtime;
 use tokio::sync::watch::{Receiver, Sender, channel};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use crate::cli::args::{Connect, parse_duration};
 use crate::cli::error::{CliError, Exit};
@@ -119,9 +119,12 @@ impl Poller {
             tokio::try_join!(self.client.cluster_status(), reads.list_statuses(&page))?;
         if is_responder_left_behind(&status) {
             // That node rejects this read, which moves the client to another one.
-            let reads = self.client.reads(Consistency::Linearizable);
-            let current = timeout(CURRENT_LIST_TIMEOUT, reads.list_statuses(&page)).await;
-            if let Ok(Ok(current)) = current {
+            let page = &page;
+            let read = |client: Client| async move {
+                let reads = client.reads(Consistency::Linearizable);
+                reads.list_statuses(page).await
+            };
+            if let Some(Ok(current)) = self.client.read_within(CURRENT_LIST_TIMEOUT, read).await {
                 listed = current;
             }
         }
