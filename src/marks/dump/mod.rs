@@ -341,7 +341,13 @@ impl Dump<'_, '_> {
     fn finish(self) {
         if !self.frames.are_closed() || self.scanner.is_truncated || self.is_in_function {
             let why = "the dump is truncated: its last statement or its closing lines are missing";
-            let fix = "dump again, and check that the dump program succeeds";
+            // A handwritten script may lack only its last semicolon.
+            let fix = if self.frames.are_closed() {
+                "dump again, and check that the dump program succeeds; if the file is complete, \
+                 add the semicolon after its last statement"
+            } else {
+                "dump again, and check that the dump program succeeds"
+            };
             (self.list.report).abort(self.scanner.start, Problem::new(why, fix));
         } else if let Some(table) = self.objects.all.iter().find(|table| table.lacks_options) {
             let why = "the tables have no options, so AUTO_INCREMENT= is missing";

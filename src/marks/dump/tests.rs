@@ -143,6 +143,18 @@ fn schema_highwater_is_ignored() {
 }
 
 #[test]
+fn script_without_its_last_semicolon_is_read_once_the_hint_is_followed() {
+    let script = "CREATE TABLE `leaf_alloc` (`biz_tag` varchar(128), `max_id` bigint, `step` int)
+        ENGINE=InnoDB;
+        INSERT INTO leaf_alloc(biz_tag, max_id, step) VALUES ('orders', 2001, 2000)";
+
+    assert!(outcome(script).contains("if the file is complete, add the semicolon"));
+    assert_eq!(entries(&format!("{script};")), "orders=2001");
+    let without_closing_lines = &MYSQL[..MYSQL.find("CREATE TABLE").unwrap()];
+    assert!(!outcome(without_closing_lines).contains("semicolon"));
+}
+
+#[test]
 fn dump_that_is_cut_anywhere_is_rejected() {
     for (text, opening, dialect) in [
         (POSTGRES, "\\restrict", Dialect::Postgres),
