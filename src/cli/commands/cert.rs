@@ -38,7 +38,8 @@ Examples:
   highwater cert node 10.0.0.1 n1.example --dir certs --name node-1 --force
 
 Use --force to renew a certificate. A running node reloads the files when they
-change. A node certificate expires no later than its CA.";
+change. Under the packaged systemd unit it reads copies, so also restart it.
+A node certificate expires no later than its CA.";
 
 /// Base name of the CA's certificate and key files.
 const CA: &str = "ca";

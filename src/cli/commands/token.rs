@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Subcommand;
-use highwater_client::{BuildError, Client};
+use highwater_client::{BuildError, Client, ClientError};
 use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
 use highwater_common::sequence::{AnyScope, Scopes, TokenLimits, TokenName};
 use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
@@ -59,7 +59,8 @@ Examples:
   highwater token rotate worker-7 --overlap 7d
 
 Both secrets are valid during the overlap. A client that uses a token file
-reloads it when the old secret is rejected.";
+reloads it when the old secret is rejected. A token keeps only one old secret,
+so a second rotation during an overlap revokes the oldest secret immediately.";
 const SEQUENCE_LIMIT_EXAMPLES: &str = "\
 Examples:
   highwater token sequence-limit worker-7
@@ -221,16 +222,7 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
             overlap,
             secret,
             connect,
-        } => {
-            let request = PutTokenBody {
-                hash: String::new(),
-                scopes: None,
-                limits: None,
-                expires_in_seconds: None,
-                overlap_seconds: Some(overlap.as_secs()),
-            };
-            issue_secret(&connect.client()?, &name, request, &secret, output)?;
-        }
+        } => rotate(&connect.client()?, &name, overlap, &secret, output)?,
         TokenCommand::SequenceLimit {
             name,
             limit,
@@ -284,6 +276,38 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
     };
     let client = args.connect.client()?;
     issue_secret(&client, &name, request, &args.secret, output)
+}
+
+/// Replaces a token's secret, and warns if that ends the overlap of an earlier rotation.
+fn rotate(
+    client: &Client,
+    name: &TokenName,
+    overlap: Duration,
+    secret: &SecretArgs,
+    output: &Output,
+) -> Result<(), CliError> {
+    let earlier_overlap_end = match block_on(client.tokens().get(name))? {
+        Ok(token) => token.former_expires_at,
+        // The rotation is rejected too, and its error names the right fix.
+        Err(ClientError::Refused { .. }) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let request = PutTokenBody {
+        hash: String::new(),
+        scopes: None,
+        limits: None,
+        expires_in_seconds: None,
+        overlap_seconds: Some(overlap.as_secs()),
+    };
+    issue_secret(client, name, request, secret, output)?;
+    if let Some(left) = earlier_overlap_end.and_then(seconds_until) {
+        output.note(format_args!(
+            "warning: the oldest secret of {name} is now revoked, although its overlap had {} left, \
+             because a token keeps only one old secret; give its clients the new secret now",
+            short_duration(left)
+        ));
+    }
+    Ok(())
 }
 
 /// Generates a secret, registers its hash with the cluster, and prints the secret or writes it to a
@@ -341,19 +365,27 @@ fn warn_unconfirmed(unconfirmed: &[u64], output: &Output) {
     }
 }
 
+/// Returns the current time in Unix seconds.
+fn now() -> u64 {
+    let elapsed = SystemTime::UNIX_EPOCH.elapsed();
+    elapsed.map_or(0, |now| now.as_secs())
+}
+
+/// Returns the seconds until a Unix time, or `None` if that time has come.
+fn seconds_until(at: u64) -> Option<u64> {
+    at.checked_sub(now()).filter(|left| *left > 0)
+}
+
 fn table(tokens: &[TokenBody]) -> Table {
-    let now = SystemTime::UNIX_EPOCH
-        .elapsed()
-        .map_or(0, |now| now.as_secs());
     let head = Table::new().row(["NAME", "SCOPES", "EXPIRES", "LAST USED"]);
     tokens.iter().fold(head, |table, token| {
-        let expires = token.expires_at.map(|at| match at.checked_sub(now) {
-            Some(left) if left > 0 => format!("in {}", short_duration(left)),
-            _ => "expired".to_owned(),
+        let expires = token.expires_at.map(|at| match seconds_until(at) {
+            Some(left) => format!("in {}", short_duration(left)),
+            None => "expired".to_owned(),
         });
         let used = token
             .last_used_at
-            .map(|at| format!("{} ago", short_duration(now.saturating_sub(at))));
+            .map(|at| format!("{} ago", short_duration(now().saturating_sub(at))));
         table.row([
             token.name.to_string(),
             token.scopes.to_string(),

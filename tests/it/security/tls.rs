@@ -485,6 +485,73 @@ fn cert_rejects_overwrite_url_and_mismatched_ca_key() {
     assert!(!Path::new(&certificates.path("other.crt")).exists());
 }
 
+const MISSING_ADDRESS: &str = "certificate does not list the advertised API address";
+
+/// Starts a single node with TLS and these flags, and waits until it listens.
+async fn start_with_tls(certificates: &Certificates, flags: &[&str]) -> Node {
+    let data_dir = certificates.directory.join("data");
+    let mut arguments = os_args(&["serve", "--peer-listen", "127.0.0.1:0"]);
+    arguments.extend(["--data-dir".into(), data_dir.clone().into()]);
+    arguments.extend(certificates.api_flags().into_iter().map(Into::into));
+    let log = certificates.directory.join("log");
+    let node = Node::start(&log, with_args(arguments, flags));
+    let listens = async || data_dir.join("ready.json").exists();
+    wait_until("the node listens", listens).await;
+    node
+}
+
+#[tokio::test]
+async fn node_warns_only_if_its_certificate_lacks_its_advertised_address() {
+    let loopback = ["--listen", "127.0.0.1:0"];
+    let advertise = |address| [&loopback[..], &["--advertise", address]].concat();
+    let wildcard = vec!["--listen", "0.0.0.0:0", "--insecure"];
+    for (listed, flags, warnings) in [
+        (&["127.0.0.1"][..], loopback.to_vec(), 0),
+        (&["balancer.invalid", "127.0.0.1"], loopback.to_vec(), 0),
+        (&["n1.invalid"], advertise("N1.invalid:7101"), 0),
+        (&["*.nodes.invalid"], advertise("n1.nodes.invalid:7101"), 0),
+        (&["::1"], advertise("[::1]:7101"), 0),
+        (&["n1.invalid"], wildcard, 0),
+        (&["127.0.0.9"], loopback.to_vec(), 1),
+        (&["127.0.0.1"], advertise("n1.invalid:7101"), 1),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let certificates = Certificates::new(directory.path());
+        certificates.run_cert(&[&["node", "--name", "node"], listed].concat());
+
+        let log = start_with_tls(&certificates, &flags).await.log();
+
+        let found = log.matches(MISSING_ADDRESS).count();
+        assert_eq!(found, warnings, "{listed:?} {flags:?}: {log}");
+    }
+}
+
+#[tokio::test]
+async fn node_warns_when_it_reloads_the_certificate_of_another_host() {
+    let directory = tempfile::tempdir().unwrap();
+    let certificates = Certificates::new(directory.path());
+    let node = start_with_tls(&certificates, &["--listen", "127.0.0.1:0"]).await;
+
+    certificates.run_cert(&["node", "127.0.0.9", "--name", "node"]);
+
+    let has_reloaded = async || node.log().contains("certificate or secret reloaded");
+    wait_until("the node has reloaded its certificate", has_reloaded).await;
+    assert_eq!(node.log().matches(MISSING_ADDRESS).count(), 1);
+}
+
+#[tokio::test]
+async fn expiry_warning_names_the_restart_that_the_packaged_unit_needs() {
+    let directory = tempfile::tempdir().unwrap();
+    let certificates = Certificates::new(directory.path());
+    certificates.run_cert(&["node", "127.0.0.1", "--name", "node", "--days", "10"]);
+
+    let node = start_with_tls(&certificates, &["--listen", "127.0.0.1:0"]).await;
+
+    let has_warned = async || node.log().contains("certificate expires soon");
+    wait_until("the node has warned of the expiry", has_warned).await;
+    assert!(node.log().contains("also restart it"), "{}", node.log());
+}
+
 #[tokio::test]
 async fn insecure_node_warns_in_log_and_status() {
     let directory = tempfile::tempdir().unwrap();

@@ -8,6 +8,7 @@ use highwater::{RangeCount, TokenSecret};
 use highwater_common::isolation::isolated_command;
 use serde_json::{Value, json};
 
+use super::tls::write_secret;
 use crate::support::backup::run_restore;
 use crate::support::cli::{CliOutput, highwater};
 use crate::support::client::client_builder;
@@ -17,7 +18,9 @@ use crate::support::cluster::{
 use crate::support::convergence::{ConvergedState, wait_until_converged};
 use crate::support::examples::{assert_prints, console_examples};
 use crate::support::manual::read_page;
-use crate::support::node::{Node, serve_args, wait_until, wait_until_ready, with_args};
+use crate::support::node::{
+    Node, highwater_command, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
+};
 use crate::support::process::http_client;
 
 /// Every route: its required permission, method, path template and a request body.
@@ -806,6 +809,49 @@ async fn rotation_under_load_causes_no_client_errors() {
     assert!(leases.iter().all(|leases| *leases > 10), "{leases:?}");
 }
 
+#[tokio::test]
+async fn rotation_warns_only_if_it_ends_an_earlier_overlap() {
+    let guarded = AuthCluster::start().await;
+    let admin = guarded.directory.path().join("admin.token");
+    let urls = guarded.cluster.urls().join(",");
+    let members = format!("{}/v1/cluster/members", guarded.cluster.urls()[0]);
+    let connect = ["--url", &urls, "--token-file", admin.to_str().unwrap()];
+
+    // Columns: the token, the overlaps of its rotations, and whether the last one warns and leaves
+    // the first secret valid.
+    for (name, overlaps, warns, is_valid) in [
+        ("once", &["1d"][..], false, true),
+        ("after-an-overlap", &["0s", "1d"], false, false),
+        ("during-an-overlap", &["1d", "1d"], true, false),
+        (
+            "during-an-overlap-without-a-new-one",
+            &["1d", "0s"],
+            true,
+            false,
+        ),
+    ] {
+        let first = guarded.create_token(name, &["read"], None).await;
+        let rotate = |overlap: &&str| {
+            let words = ["token", "rotate", name, "--overlap", overlap];
+            highwater(&[&words, &connect[..]].concat())
+        };
+
+        let last = overlaps
+            .iter()
+            .map(rotate)
+            .collect::<Vec<_>>()
+            .pop()
+            .unwrap();
+
+        assert_eq!(last.exit, 0, "{name}: {}", last.err);
+        let has_warned = last.err.contains("the oldest secret");
+        assert_eq!(has_warned, warns, "{name}: {}", last.err);
+        let status = async |secret| send_with_token(&members, "GET", "", secret).await.status;
+        assert_eq!(status(&first).await == 200, is_valid, "{name}");
+        assert_eq!(status(last.out.trim()).await, 200, "{name}");
+    }
+}
+
 async fn wait_until_rejected(guarded: &AuthCluster, token: &str) {
     let url = format!("{}/v1/cluster/members", guarded.cluster.urls()[0]);
     let is_rejected = async || send_with_token(&url, "GET", "", token).await.status == 401;
@@ -872,6 +918,29 @@ fn token_generate_works_offline_and_never_overwrites() {
     assert_eq!(again.exit, 2, "{}", again.err);
     assert!(again.err.contains("File exists"), "{}", again.err);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), token);
+}
+
+#[tokio::test]
+async fn node_starts_once_the_hint_for_an_invalid_admin_token_is_followed() {
+    let directory = tempfile::tempdir().unwrap();
+    let data_dir = directory.path().join("data");
+    let file = directory.path().join("admin.token");
+    write_secret(&file, &["ab"]);
+    let flag = ["--admin-token-file", file.to_str().unwrap()];
+    let arguments = with_args(serve_args(&data_dir), &flag);
+
+    let rejected = run_to_exit(highwater_command(&arguments)).await;
+
+    let error = String::from_utf8(rejected.stderr).unwrap();
+    assert_eq!(rejected.status.code(), Some(2), "{error}");
+    assert!(!error.contains("token create"), "{error}");
+    let (_, suggested) = error.split_once("from highwater ").unwrap();
+    let mut generate = highwater_command(suggested.lines().next().unwrap().split(' '));
+    generate.current_dir(directory.path());
+    assert!(run_to_exit(generate).await.status.success());
+    std::fs::rename(directory.path().join("new.token"), &file).unwrap();
+    let _node = Node::start(&directory.path().join("log"), arguments);
+    wait_until_ready(&data_dir).await;
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use rustls::pki_types::ServerName;
 use tokio::net::UdpSocket;
 
 use super::{Config, ConfigError};
@@ -180,6 +181,19 @@ impl Member {
 }
 
 impl Config {
+    /// Returns the name that the API's certificate must list for clients that use the advertised
+    /// address. Returns `None` for a wildcard listener without an advertised address.
+    pub(crate) fn advertised_api_host(&self) -> Option<ServerName<'static>> {
+        let address = self.api_advertise.as_ref().unwrap_or(&self.api_listen);
+        if address.is_wildcard() {
+            return None;
+        }
+        match address.ip() {
+            Some(ip) => Some(ip.into()),
+            None => address.host().to_owned().try_into().ok(),
+        }
+    }
+
     /// Returns true if the node has to derive its peer address from its current IP address.
     #[must_use]
     pub fn derives_peer_address(&self) -> bool {

@@ -30,7 +30,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use highwater_common::secrets::SecretError;
+use highwater_common::secrets::{SecretError, TOKEN_PREFIX, TokenSecretError};
 
 use self::cluster_file::NODES_MAX;
 use self::numbers::{DISK_FREE_MIB_MAX, SNAPSHOT_ENTRIES, THREADS};
@@ -395,6 +395,14 @@ pub enum ConfigError {
     /// A secret file is unusable.
     #[error(transparent)]
     Secret(#[from] SecretError),
+    /// The admin token file contains something other than a token.
+    #[error(
+        "{} does not contain a valid token: a token must start with {TOKEN_PREFIX}; replace the \
+         file with the other nodes' admin token, or in a new cluster with the file from highwater \
+         token generate --out new.token",
+        path.display()
+    )]
+    NoAdminToken { path: PathBuf },
     /// The host of an address does not resolve.
     #[error("cannot resolve address {address} (check the host name and DNS)")]
     Unresolved { address: Address, source: io::Error },
@@ -426,6 +434,20 @@ pub enum ConfigError {
          --insecure"
     )]
     PeersExposed { address: Address },
+}
+
+impl ConfigError {
+    /// Converts an error from reading `--admin-token-file`. The usual fix for a missing token is
+    /// `token create`, which needs a running cluster.
+    pub(crate) fn for_admin_token(error: SecretError) -> Self {
+        match error {
+            SecretError::NoToken {
+                path,
+                source: TokenSecretError::Prefix,
+            } => Self::NoAdminToken { path },
+            other => other.into(),
+        }
+    }
 }
 
 #[cfg(test)]

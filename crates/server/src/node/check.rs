@@ -13,9 +13,9 @@ pub fn check(config: &Config) -> Result<(), ServerError> {
     // A node creates its token file if it is missing.
     let token_file = config.admin_token_file.as_deref();
     if let Some(file) = token_file.filter(|file| !matches!(file.try_exists(), Ok(false))) {
-        secrets::read_token(file).map_err(ConfigError::from)?;
+        secrets::read_token(file).map_err(ConfigError::for_admin_token)?;
     }
-    NodeCredentials::load(&config.security, Metrics::default())?;
+    NodeCredentials::load(&config.security, None, Metrics::default())?;
     if let Some(file) = &config.protocols.leaf_token_file {
         secrets::read_token(file).map_err(ConfigError::from)?;
     }

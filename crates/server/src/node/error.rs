@@ -299,6 +299,7 @@ mod tests {
             ConfigError::Secret(SecretError::Open { path: "FILE".into(), mode: 0o644 }),
             ConfigError::Secret(SecretError::NoToken { path: "FILE".into(), source: TokenSecretError::Check })
         ],
+        ConfigError::NoAdminToken { .. } => [ConfigError::NoAdminToken { path: "FILE".into() }],
         ConfigError::Unresolved { .. } => [ConfigError::Unresolved {
             address: "HOST:7101".parse().unwrap(),
             source: io::Error::other("REASON"),

@@ -199,7 +199,7 @@ impl Node {
         let connections_max = open_files::connections_max()?;
         let admin_token = config.admin_token_file.as_deref();
         let admin_token = open_optional("token file", admin_token, secrets::read_or_create_token);
-        let admin_token = admin_token.await.map_err(ConfigError::from)?;
+        let admin_token = admin_token.await.map_err(ConfigError::for_admin_token)?;
         let leaf_token = prerequisites::read_leaf_token(&config).await?;
         let metrics = Metrics::default();
         let credentials = prerequisites::load_credentials(&config, &metrics).await?;

@@ -76,9 +76,12 @@ pub(super) async fn load_credentials(
 ) -> Result<NodeCredentials, SecurityError> {
     let load = || {
         let security = config.security.clone();
+        let api_host = config.advertised_api_host();
         let metrics = metrics.clone();
         let file = "a certificate, key or cluster secret file";
-        access_file(file, move || NodeCredentials::load(&security, metrics))
+        access_file(file, move || {
+            NodeCredentials::load(&security, api_host, metrics)
+        })
     };
     match load().await {
         Err(SecurityError::KeyMismatch { .. }) => {}

@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use highwater_common::trust;
 use rustls::ServerConfig;
+use rustls::client::verify_server_name;
+use rustls::pki_types::ServerName;
+use rustls::server::ParsedCertificate;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
@@ -52,6 +55,31 @@ impl ApiTls {
 pub(super) struct ApiFiles {
     pub(super) own: CertificateFiles,
     pub(super) ca_file: Option<PathBuf>,
+    /// The host of the node's advertised API address.
+    pub(super) host: Option<ServerName<'static>>,
+}
+
+impl ApiFiles {
+    /// Warns if the certificate does not list the advertised host. This is not a host warning,
+    /// because it is harmless if clients use only a load balancer.
+    fn warn_of_missing_host(&self, chain: &[u8]) {
+        let chain = trust::certificates(chain);
+        if let Some(host) = &self.host
+            && let Some(Ok(own)) = chain.first().map(ParsedCertificate::try_from)
+            && verify_server_name(&own, host).is_err()
+        {
+            let error = format!(
+                "clients that connect to {} reject {}; install a certificate that lists this \
+                 address, unless clients use only another one, such as that of a load balancer",
+                host.to_str(),
+                self.own.certificate.display()
+            );
+            tracing::warn!(
+                error,
+                "certificate does not list the advertised API address"
+            );
+        }
+    }
 }
 
 impl Source for ApiFiles {
@@ -70,6 +98,7 @@ impl Source for ApiFiles {
         (own @ [chain, _], trusted): &Self::Contents,
     ) -> Result<Material<ServerConfig>, SecurityError> {
         let own = self.own.parse(own)?;
+        self.warn_of_missing_host(chain);
         #[expect(
             clippy::expect_used,
             reason = "the default TLS versions are compatible with the built-in cipher suites"

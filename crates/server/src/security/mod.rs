@@ -27,6 +27,8 @@ pub(crate) use self::handshakes::HandshakeLimiter;
 pub(crate) use self::peer_auth::{PeerAuth, PeerAuthError};
 pub(crate) use self::reloader::Reloader;
 
+use rustls::pki_types::ServerName;
+
 use self::api::ApiFiles;
 use self::peers::{PeerCertificates, SecretFile};
 use crate::config::{PeerAuthConfig, SecurityConfig};
@@ -44,13 +46,19 @@ pub(crate) struct NodeCredentials {
 }
 
 impl NodeCredentials {
-    /// Reads the configured files. Fails if one of them is unusable.
-    pub(crate) fn load(files: &SecurityConfig, metrics: Metrics) -> Result<Self, SecurityError> {
+    /// Reads the configured files. Fails if one of them is unusable. Warns whenever it loads an API
+    /// certificate that does not list `api_host`.
+    pub(crate) fn load(
+        files: &SecurityConfig,
+        api_host: Option<ServerName<'static>>,
+        metrics: Metrics,
+    ) -> Result<Self, SecurityError> {
         let mut reloader = Reloader::new(metrics);
         let api = match &files.api {
             Some(own) => Some(ApiTls::new(reloader.watch(ApiFiles {
                 own: own.clone(),
                 ca_file: files.api_ca_file.clone(),
+                host: api_host,
             })?)),
             None => None,
         };

@@ -28,6 +28,9 @@ const DAY: i64 = 24 * 60 * 60;
 /// The warning while a poll hangs.
 const STALLED: &str = "a certificate, key or secret file does not respond, so the node keeps the \
      loaded ones; check the volume of those files";
+/// The fix for a certificate that expires.
+const RENEWAL: &str = "replace the certificate file, which the node reloads automatically; under \
+     the packaged systemd unit, the node reads a copy, so also restart it";
 
 /// The task that keeps TLS configurations up to date with their files.
 pub(crate) struct Reloader {
@@ -159,13 +162,10 @@ impl WatchedFiles {
         self.last_warning_days = Some(days);
         let port = self.files.port();
         if expires <= now {
-            let what = "clients and peers reject it; replace the certificate file, which the node \
-                 reloads automatically";
+            let what = format!("clients and peers reject it; {RENEWAL}");
             error!(port, error = what, "certificate has expired");
         } else {
-            let what = format!(
-                "{days} days remain; replace the certificate file, which the node reloads automatically"
-            );
+            let what = format!("{days} days remain; {RENEWAL}");
             warn!(port, error = what, "certificate expires soon");
         }
     }
@@ -194,7 +194,7 @@ mod tests {
             api: Some(own),
             ..SecurityConfig::default()
         };
-        let mut reloader = NodeCredentials::load(&files, metrics.clone())
+        let mut reloader = NodeCredentials::load(&files, None, metrics.clone())
             .unwrap()
             .reloader;
         let ends = reloader.watched[0].files.expires().unwrap();
@@ -231,7 +231,7 @@ mod tests {
             },
         };
         let metrics = Metrics::default();
-        let mut reloader = NodeCredentials::load(&files, metrics.clone())
+        let mut reloader = NodeCredentials::load(&files, None, metrics.clone())
             .unwrap()
             .reloader;
         let mut is_exported = |port: &str| {
@@ -264,7 +264,7 @@ mod tests {
         };
         let NodeCredentials {
             api, mut reloader, ..
-        } = NodeCredentials::load(&files, Metrics::default()).unwrap();
+        } = NodeCredentials::load(&files, None, Metrics::default()).unwrap();
         let api = api.unwrap();
         let config = || std::ptr::from_ref(api.acceptor().config().as_ref()) as usize;
         let first = config();

@@ -95,7 +95,7 @@ pub(super) fn load_peer_auth(peers: PeerAuthConfig) -> PeerAuth {
         peers,
         ..SecurityConfig::default()
     };
-    NodeCredentials::load(&files, Metrics::default())
+    NodeCredentials::load(&files, None, Metrics::default())
         .unwrap()
         .peer_auth
 }

@@ -447,7 +447,7 @@ mod tests {
             api: Some(authority.node(directory.path(), "node")),
             ..SecurityConfig::default()
         };
-        let tls = NodeCredentials::load(&files, Metrics::default())
+        let tls = NodeCredentials::load(&files, None, Metrics::default())
             .unwrap()
             .api;
         let roots = std::fs::read(authority.file(directory.path(), "ca")).unwrap();
