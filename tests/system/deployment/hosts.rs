@@ -150,11 +150,14 @@ impl Site {
         site
     }
 
-    /// Destroys `10.0.0.3`, and boots a new machine at its address.
-    pub(super) fn replace_last_machine(&mut self) {
-        self.hosts.remove(&3);
-        run(&mut script("ip link delete host3; ip netns delete host3"));
-        self.boot(&[3]);
+    /// Destroys these hosts, and boots a new machine at each one's address.
+    pub(super) fn replace_machines(&mut self, numbers: &[u8]) {
+        for number in numbers {
+            self.hosts.remove(number);
+            let mut disconnect = script(r#"ip link delete "$1"; ip netns delete "$1""#);
+            run(disconnect.arg(format!("host{number}")));
+        }
+        self.boot(numbers);
     }
 
     /// Boots a new machine at `10.0.0.NUMBER` for each number up to 9.

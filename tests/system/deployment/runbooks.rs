@@ -1,5 +1,6 @@
 //! Runs the manual's recovery procedures and routine operations on the manual's deployment.
 
+mod credentials;
 mod recipes;
 
 use std::path::Path;
@@ -114,7 +115,7 @@ async fn no_id_repeats_after_lost_and_rolled_back_disks() {
     let pin = export_pin(&site);
 
     site.on(&ALL, "echo 'threads = 1' >>/etc/highwater/node.toml");
-    site.replace_last_machine();
+    site.replace_machines(&[3]);
     site.follow_after(&pin, read_page(DEPLOYMENT), "### Replace a host");
     assert_serves(&site, &load, "host-replaced").await;
     site.on(&[3], "grep -x 'threads = 1' /etc/highwater/node.toml");
@@ -147,12 +148,7 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
     site.follow(read_page(DEPLOYMENT), "## Health checks and load balancers");
 
     site.follow(read_page(BACKUP), "## Take a backup");
-    let job =
-        block(read_page(BACKUP), "### Schedule backups", "text").replace("0 * * * * root ", "");
-    assert!(
-        site.on(&[1], &format!("set -a\n{job}"))
-            .contains("1 sequence")
-    );
+    assert_backup_job_works(&site);
 
     let rule = block(read_page(DEPLOYMENT), "## Signals and log rotation", "text");
     site.on(
@@ -180,6 +176,14 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
     assert_eq!(site.sh("~/production/cli next orders-2 2"), "5001\n5051\n");
 
     assert_staging_is_a_separate_cluster(&site);
+}
+
+/// Runs the command of the cron file on host 1.
+fn assert_backup_job_works(site: &Site) {
+    let cron = block(read_page(BACKUP), "### Schedule backups", "text");
+    let job = cron.replace("0 * * * * root ", "");
+    let printed = site.on(&[1], &format!("set -a\n{job}"));
+    assert!(printed.contains("1 sequence"), "{printed}");
 }
 
 /// Starts the clone on host 3, whose own node does not listen on loopback.
@@ -309,4 +313,56 @@ async fn cluster_with_tls_proxies_and_grant_logs_grows_and_shrinks() {
     assert_removed_host_leaves_the_cluster_file(&site);
     load.wait_until_granted(50).await;
     finish_with_gaps(load).await;
+}
+
+/// Deletes the entries and the archives of hosts 4 and 5.
+const FORGET_HOSTS: &str = r"
+    sed -zi 's/\[\[node]]\nid = [45]\n[^[]*//g' ~/production/cluster.toml
+    rm ~/production/10.0.0.{4,5}.tar";
+
+/// Schedules the backup job on a new host 1, and asserts that it takes a backup.
+fn assert_backup_job_can_be_scheduled_again(site: &Site) {
+    let page = read_page(BACKUP);
+    let mut spans = page.split('`');
+    let rotate = spans.find(|span| span.contains("token rotate backup"));
+    site.sh(rotate.unwrap());
+    site.sh(&section(page, "### Schedule backups")[1].command);
+    assert_backup_job_works(site);
+}
+
+#[test]
+#[ignore = "boots several hosts: run scripts/test-release"]
+fn cluster_that_shrank_to_three_hosts_is_restored_after_losing_them_all() {
+    if !namespaces::enter("-mn") {
+        return;
+    }
+    let page = read_page(DEPLOYMENT);
+    let mut site = Site::deploy();
+    site.boot(&[4, 5]);
+    site.follow(page, "### Grow to five hosts");
+    site.follow(page, "### Update the cluster file");
+
+    site.follow(page, "### Shrink to three hosts");
+    site.sh(FORGET_HOSTS);
+    site.follow(page, "### Update the cluster file");
+    site.follow(page, "### Rebuild the archives");
+
+    let status = site.sh("~/production/cli wait --ready --members 3");
+    assert!(status.contains("3 of 3 voters"), "{status}");
+    let services = site.on(&[4, 5], "systemctl show -P ActiveState highwater");
+    assert_eq!(services, "inactive\ninactive\n");
+    let archived = site.sh("tar -xOf ~/production/10.0.0.2.tar etc/highwater/cluster.toml");
+    assert_eq!(archived.matches("[[node]]").count(), 3, "{archived}");
+
+    site.follow(read_page(BACKUP), "## Take a backup");
+    // The restored cluster must have the backup job's token.
+    site.sh("~/production/cli backup latest.backup --force");
+    site.replace_machines(&ALL);
+    // Only an earlier `cluster prepare --update` leaves this file on the workstation.
+    site.sh("rm ~/production/node.toml");
+    site.follow(page, "### Rebuild the archives");
+    site.follow(page, "### Install the hosts");
+    site.follow(read_page(BACKUP), "## Restore");
+
+    assert_backup_job_can_be_scheduled_again(&site);
 }
