@@ -135,7 +135,8 @@ class Migrations(Shards):
             for step in ("begin", "reject", "finish", "retire"):
                 self.assertNotIn("ENUM", self.migrate(CURRENT, step))
 
-        self.for_each(RELEASED, check)
+        # Later releases refuse to begin with such a table, so only this one can have left its triggers there.
+        self.for_each([ROOT / "tests/compat/0.9.0/sql" / SCRIPT], check)
 
     def test_current_script_undoes_a_rejection(self):
         def check(released):
