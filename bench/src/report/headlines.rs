@@ -20,7 +20,12 @@ pub(crate) fn headlines(run: &Run) -> String {
         ),
         (
             "Failover after the leader's process crashes",
-            failover(run, Failure::Crash, Subject::EtcdPut, "etcd"),
+            failover(
+                run,
+                Failure::Crash,
+                Subject::EtcdPut,
+                "etcd with its default timeouts",
+            ),
         ),
         (
             "Failover after the silent loss of the leader",

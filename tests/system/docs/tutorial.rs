@@ -34,7 +34,7 @@ fn follow(page: &str, variables: &[(&str, &str)]) {
     let home = directory.path().join("home");
     let log = directory.path().join("log");
     fs::create_dir(&home).unwrap();
-    for name in ["cluster", "scripts"] {
+    for name in ["clients", "cluster", "scripts"] {
         symlink(
             Path::new(env!("CARGO_MANIFEST_DIR")).join(name),
             home.join(name),
@@ -102,6 +102,8 @@ async fn readme_works_from_top_to_bottom() {
             // Without these, scripts/cluster would use the checkout's builds and data.
             ("CARGO_TARGET_DIR", "target"),
             ("HIGHWATER_DATA", "highwater-data/cluster"),
+            // Python would write its cache into the checkout.
+            ("PYTHONDONTWRITEBYTECODE", "1"),
         ];
         follow(read_page("README.md"), &variables);
         database.stop_postgres().await;
