@@ -67,6 +67,7 @@ fn expected_ratio(header: &str, row: &Row, rows: &[Row]) -> f64 {
                 ("Ids/s from the buffer", "Ids/s from Redis"),
                 ("Ids/s", "Ids/s with one `lease` call per id"),
                 ("Ids/s", "Ids/s from redis-py"),
+                ("`pgo`", "`dist`"),
             ];
             let divide =
                 |(dividend, divisor)| Some(median(row.get(dividend)?) / median(row.get(divisor)?));
@@ -96,12 +97,9 @@ fn expected_ratio(header: &str, row: &Row, rows: &[Row]) -> f64 {
 }
 
 #[test]
-fn every_generated_ratio_is_the_quotient_of_two_figures_in_its_table() {
-    let mut page = sections(PAGE);
-    // The table of builds comes from a separate run, and does not print its medians.
-    page.remove("Method").unwrap();
+fn every_ratio_is_the_quotient_of_two_figures_in_its_table() {
     let mut checked = 0;
-    for rows in page.values() {
+    for rows in sections(PAGE).values() {
         for row in rows {
             for (header, cell) in row.iter().filter(|(_, cell)| !cell.is_empty()) {
                 let words = header.to_lowercase();
