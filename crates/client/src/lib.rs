@@ -4,43 +4,76 @@
 //! the same cluster and epoch. [`Sequence`] buffers leased ranges and refills them in the
 //! background.
 
+#[path = "api/admin.rs"]
 mod admin;
+#[path = "types/advice.rs"]
 mod advice;
 mod attempt;
+#[path = "api/backup.rs"]
 mod backup;
+#[path = "client/builder.rs"]
 mod builder;
 mod call;
+#[path = "api/changes.rs"]
 mod changes;
+#[path = "cluster/check/mod.rs"]
 mod cluster_check;
+#[path = "net/connections.rs"]
 pub mod connections;
+#[path = "net/connector.rs"]
 mod connector;
+#[path = "net/credentials.rs"]
 mod credentials;
+#[path = "api/discovery.rs"]
 mod discovery;
+#[path = "types/error.rs"]
 mod error;
+#[path = "call/failed_attempts.rs"]
 mod failed_attempts;
+#[path = "net/fake.rs"]
 mod fake;
+#[path = "cluster/fence.rs"]
 mod fence;
+#[path = "types/grant.rs"]
 mod grant;
+#[path = "attempt/hedging.rs"]
 mod hedging;
+#[path = "cluster/last_address.rs"]
 mod last_address;
+#[path = "api/leases.rs"]
 mod leases;
+#[path = "call/majority_view.rs"]
 mod majority_view;
+#[path = "api/members.rs"]
 mod members;
+#[path = "cluster/nodes.rs"]
 mod nodes;
+#[path = "cluster/other_cluster.rs"]
 mod other_cluster;
+#[path = "types/per_process.rs"]
 mod per_process;
+#[path = "api/reads.rs"]
 mod reads;
+#[path = "attempt/request.rs"]
 mod request;
+#[path = "net/resolver.rs"]
 mod resolver;
+#[path = "attempt/response.rs"]
 mod response;
+#[path = "call/retries.rs"]
 mod retries;
 mod sequence;
+#[path = "client/state.rs"]
 mod state;
+#[path = "call/stragglers.rs"]
 mod stragglers;
 #[cfg(test)]
 mod tests;
+#[path = "api/tokens.rs"]
 mod tokens;
+#[path = "api/transfer.rs"]
 mod transfer;
+#[path = "net/transport.rs"]
 mod transport;
 
 pub use backup::Download;
