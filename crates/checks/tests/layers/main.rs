@@ -1,5 +1,5 @@
-//! Checks the import rules inside the server crate and the root package. Cargo enforces the order
-//! of the crates.
+//! Checks the import rules inside the server crate, the client crate and the root package. Cargo
+//! enforces the order of the crates.
 //!
 //! Files are read as tokens, so comments and strings are ignored. Test code, `lib.rs` and `main.rs`
 //! may import anything.
@@ -87,6 +87,23 @@ recovery      | store::recovery store::init          | below bytes error disk io
 inspect       | store::inspect                       | below error disk io_hook db snapshot_file log recovery
 backup        | store::backup                        | below bytes error disk io_hook db snapshot_file log state_machine recovery inspect
 above         | store consensus batcher service frontend node offline fuzzing | below bytes error disk io_hook db health snapshot_file watch log snapshot state_machine recovery inspect backup
+";
+
+/// The layers of the client crate, lowest first. Its header gives the reason for the imports of
+/// `Client`.
+const CLIENT: &str = "
+types           | types           |
+net::base       | net::credentials net::resolver net::send_error | types
+net::connector  | net::connector  | types net::base
+net::pools      | net::connections net::fake | types net::base net::connector
+net             | net             | types net::base net::pools
+attempt::parts  | attempt::hedging attempt::last_error attempt::request attempt::response | types net
+attempt         | attempt         | types net attempt::parts client::Client
+cluster         | cluster         | types net attempt client::Client
+call            | call            | types net attempt cluster client::Client client::state::Shared
+api             | api             | types net attempt cluster call client::Client
+sequence        | sequence        | types attempt cluster api client::Client
+client          | client          | types net attempt cluster call api sequence
 ";
 
 /// The layers of the root package, lowest first.
@@ -232,6 +249,11 @@ fn consensus_modules_import_only_allowed_layers() {
 #[test]
 fn store_modules_import_only_allowed_layers() {
     assert_obeys(STORE, "crates/server/src/");
+}
+
+#[test]
+fn client_modules_import_only_allowed_layers() {
+    assert_obeys(CLIENT, "crates/client/src/");
 }
 
 #[test]

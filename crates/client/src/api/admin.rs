@@ -11,9 +11,10 @@ use reqwest::Method;
 use tokio::time::timeout;
 
 use crate::attempt::NODE_TIMEOUT_MIN;
-use crate::request::{Effect, Request};
-use crate::response::{ChangeStatus, SuccessResponse};
-use crate::{Client, ClientError};
+use crate::attempt::request::{Effect, Request};
+use crate::attempt::response::{ChangeStatus, SuccessResponse};
+use crate::client::Client;
+use crate::types::error::ClientError;
 
 impl Client {
     /// Runs a read, and returns `None` if it takes longer than `limit`. Unlike a read that its

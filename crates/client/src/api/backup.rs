@@ -7,9 +7,11 @@ use bytes::Bytes;
 use reqwest::{Method, Response};
 use tokio::time::timeout;
 
-use crate::request::{Effect, Request};
-use crate::response::root_cause;
-use crate::{Client, ClientError, NodeUrl, Setback, SetbackReason};
+use crate::attempt::request::{Effect, Request};
+use crate::client::Client;
+use crate::net::send_error::root_cause;
+use crate::types::error::{ClientError, Setback, SetbackReason};
+use crate::types::node_url::NodeUrl;
 
 /// How long the client waits for the next chunk. The node may have to wait for access to its state
 /// machine. The download then fails.

@@ -4,16 +4,19 @@ use std::convert::identity;
 
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
-    AdvanceBody, AdvancedBody, AlterBody, CreateBody, Extended, ImportBody, ImportResult,
-    ImportedBody, ImportsBody, Number, ProblemOutcome, PurgeBody, PurgedBody, SequenceBody,
-    SequenceStatusBody,
+    AdvanceBody, AdvancedBody, AlterBody, CreateBody, Extended, IdempotencyKey, ImportBody,
+    ImportResult, ImportedBody, ImportsBody, Number, ProblemOutcome, PurgeBody, PurgedBody,
+    SequenceBody, SequenceStatusBody,
 };
 use reqwest::{Method, StatusCode};
 use tokio::time::Instant;
 
-use crate::request::{Effect, Request};
-use crate::response::{ChangeStatus, SuccessResponse};
-use crate::{Client, ClientError, Consistency, Created, IdempotencyKey};
+use crate::api::reads::Consistency;
+use crate::attempt::request::{Effect, Request};
+use crate::attempt::response::{ChangeStatus, SuccessResponse};
+use crate::client::Client;
+use crate::types::error::ClientError;
+use crate::types::grant::Created;
 
 /// The deadline of an advance, divided by this number, limits the read that precedes it.
 const READ_DEADLINE_DIVISOR: u32 = 10;

@@ -12,11 +12,14 @@ use highwater_common::wire::{ClusterBody, ProblemFacts};
 use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::attempt::{Attempt, AttemptKind};
-use crate::request::{Effect, Request};
-use crate::response::AttemptOutcome;
-use crate::transport::Transport;
-use crate::{Client, ClientError, NodeUrl};
+use crate::attempt::Attempt;
+use crate::attempt::hedging::AttemptKind;
+use crate::attempt::request::{Effect, Request};
+use crate::attempt::response::AttemptOutcome;
+use crate::client::Client;
+use crate::net::transport::Transport;
+use crate::types::error::ClientError;
+use crate::types::node_url::NodeUrl;
 
 /// How long a node may take to respond at its advertised address.
 const PROBE_TIME: Duration = Duration::from_secs(2);

@@ -8,13 +8,16 @@ use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{
-    GrantsBody, LeaseBody, LeasePartBody, ProblemCode, ProblemFacts, Urgency,
+    GrantsBody, IdempotencyKey, LeaseBody, LeasePartBody, ProblemCode, ProblemFacts, Urgency,
 };
 use reqwest::Method;
 
-use crate::failed_attempts::LastErrorResponse;
-use crate::request::{Effect, Request};
-use crate::{Client, ClientError, DEADLINE_MAX, DEADLINE_MIN, FenceReason, Grant, IdempotencyKey};
+use crate::attempt::last_error::LastErrorResponse;
+use crate::attempt::request::{Effect, Request};
+use crate::client::Client;
+use crate::types::error::{ClientError, FenceReason};
+use crate::types::grant::Grant;
+use crate::types::limits::{DEADLINE_MAX, DEADLINE_MIN};
 
 /// Replaces a node's advice to create a sequence from which this client already has ids.
 const LOST_SEQUENCE_HINT: &str = "this client already has ids of the sequence, so creating it \

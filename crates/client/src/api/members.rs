@@ -5,9 +5,10 @@ use highwater_common::wire::{
 };
 use reqwest::Method;
 
-use crate::request::{Effect, Request};
-use crate::response::{ChangeStatus, SuccessResponse};
-use crate::{Client, ClientError};
+use crate::attempt::request::{Effect, Request};
+use crate::attempt::response::{ChangeStatus, SuccessResponse};
+use crate::client::Client;
+use crate::types::error::ClientError;
 
 /// A change of the membership, for [`Members::apply`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,8 +8,9 @@ use highwater_common::wire::{
 };
 use reqwest::Method;
 
-use crate::request::{Effect, Request};
-use crate::{Client, ClientError};
+use crate::attempt::request::{Effect, Request};
+use crate::client::Client;
+use crate::types::error::ClientError;
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -4,8 +4,9 @@ use highwater_common::sequence::TokenName;
 use highwater_common::wire::{ProblemCode, PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 use reqwest::Method;
 
-use crate::request::{Effect, Request};
-use crate::{Client, ClientError};
+use crate::attempt::request::{Effect, Request};
+use crate::client::Client;
+use crate::types::error::ClientError;
 
 const PATH: &str = "/v1/tokens";
 

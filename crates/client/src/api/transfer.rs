@@ -11,8 +11,9 @@ use reqwest::Method;
 use tokio::time::Instant;
 
 use crate::attempt::NODE_TIMEOUT_MIN;
-use crate::request::{Effect, Request};
-use crate::{Client, ClientError};
+use crate::attempt::request::{Effect, Request};
+use crate::client::Client;
+use crate::types::error::ClientError;
 
 /// The longest wait for the members' status. A slower member would be a poor successor.
 /// Test: `transfer_whose_response_is_lost_moves_the_leadership_once`.

@@ -13,22 +13,14 @@ use futures_core::future::BoxFuture;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout_at};
 
-use crate::NodeUrl;
-use crate::attempt::AttemptKind;
+use crate::types::limits::hedging_delay;
+use crate::types::node_url::NodeUrl;
 
-/// How long a lone attempt may be unanswered before the next one starts. A failover takes less, so
-/// the node may be frozen or partitioned.
-/// Test: `unanswered_attempts_start_at_doubling_times`.
-const HEDGING_DELAY_MAX: Duration = Duration::from_millis(800);
-
-/// Returns the hedging delay of a call with this time limit. A short limit still allows 3 attempts.
-pub(crate) fn hedging_delay(time_limit: Duration) -> Duration {
-    HEDGING_DELAY_MAX.min(time_limit / 3)
-}
-
-/// Returns how long a connection waits for a lookup before it uses the last addresses.
-pub(crate) fn refresh_wait(time_limit: Duration) -> Duration {
-    hedging_delay(time_limit) / 4
+/// Whether another attempt of the call is in flight.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum AttemptKind {
+    Lone,
+    Hedged,
 }
 
 /// The unanswered attempts of one call, oldest first. Dropping them closes their connections.

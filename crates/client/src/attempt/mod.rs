@@ -1,5 +1,10 @@
 //! Sends a request to one node, and waits for its response until the call's deadline.
 
+pub(crate) mod hedging;
+pub(crate) mod last_error;
+pub(crate) mod request;
+pub(crate) mod response;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,13 +17,14 @@ use hyper_util::client::legacy::connect::{CaptureConnection, HttpInfo};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::{Instant, timeout_at};
 
-use crate::Client;
-use crate::connections::Connections;
-use crate::error::{Setback, SetbackReason};
-use crate::nodes::NodeUrl;
-use crate::request::Request;
-use crate::resolver::Source;
-use crate::response::{AttemptOutcome, classify_response};
+use self::hedging::AttemptKind;
+use self::request::Request;
+use self::response::{AttemptOutcome, classify_response};
+use crate::client::Client;
+use crate::net::connections::Connections;
+use crate::net::resolver::Source;
+use crate::types::error::{Setback, SetbackReason};
+use crate::types::node_url::NodeUrl;
 
 /// The shortest request timeout that a node accepts.
 pub(crate) const NODE_TIMEOUT_MIN: Duration = Duration::from_millis(10);
@@ -29,13 +35,6 @@ pub(crate) const UNAUTHENTICATED: u16 = 401;
 /// The most time that the client allows for a response to arrive after the node's own timeout.
 /// Test: `node_timeout_is_shorter_than_client_deadline`.
 const MARGIN_MAX: Duration = Duration::from_millis(250);
-
-/// Whether another attempt of the call is in flight.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum AttemptKind {
-    Lone,
-    Hedged,
-}
 
 /// One transmission of a request.
 #[derive(Debug)]

@@ -1,17 +1,19 @@
 //! A request, and the rules for sending it more than once.
+//!
+//! This module and `response` import each other, because a request holds the function that reads
+//! its response, and the meaning of a response depends on its request.
 
 use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, SequenceName};
-use highwater_common::wire::{Problem, ProblemCode, ProblemFacts, Urgency};
+use highwater_common::wire::{IdempotencyKey, Problem, ProblemCode, ProblemFacts, Urgency};
 use reqwest::Method;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::failed_attempts::LastErrorResponse;
-use crate::nodes::Candidate;
-use crate::response::SuccessResponse;
-use crate::{IdempotencyKey, to_json};
+use crate::attempt::last_error::LastErrorResponse;
+use crate::attempt::response::SuccessResponse;
+use crate::types::to_json;
 
 /// The route of the cluster's status, which any token may read.
 pub(crate) const STATUS_PATH: &str = "/v1/cluster";
@@ -222,33 +224,12 @@ impl Request {
         facts.lease_max.is_some() || problem.code == ProblemCode::InvalidCount.name()
     }
 
-    /// Returns whether a smaller lease, or none, is better than waiting for a rate quota. That is
-    /// the case if this request is optional or needs more than one second's quota, or if other workers
-    /// used up the quota while it waited.
-    pub(crate) fn should_shrink_for_rate(
-        &self,
-        problem: &Problem,
-        facts: ProblemFacts,
-        candidate: Candidate<'_>,
-    ) -> bool {
-        if self.is_optional() {
-            return problem.code == ProblemCode::Quota.name();
-        }
-        let Some(rate) = facts.ids_per_second else {
-            return false;
-        };
-        let Some(count) = self.shrinkable_count() else {
-            return false;
-        };
-        rate < u64::from(count.get()) || candidate.is_retry()
-    }
-
     /// Returns whether only a handle's reserve needs this request.
     pub(crate) fn is_optional(&self) -> bool {
         self.urgency == Urgency::Optional
     }
 
-    fn shrinkable_count(&self) -> Option<RangeCount> {
+    pub(crate) fn shrinkable_count(&self) -> Option<RangeCount> {
         let count = self.refill.as_ref()?.count;
         (count > RangeCount::ONE).then_some(count)
     }

@@ -4,11 +4,8 @@
 //! that is certain (I5, a rejected request changes nothing). Every ambiguous failure counts as
 //! unknown.
 
-use std::error::Error;
 use std::time::Duration;
 
-use highwater_common::connection::ConnectionFailure;
-use highwater_common::trust;
 use highwater_common::wire::{Problem, ProblemFacts, ProblemOutcome, REPLAYED_HEADER};
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
@@ -16,10 +13,10 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use crate::error::{ClientError, Setback, SetbackReason};
-use crate::nodes::{Candidate, NodeUrl};
-use crate::request::{Effect, Request, ResponseMode};
-use crate::transport::SendError;
+use crate::attempt::request::{Effect, Request, ResponseMode};
+use crate::net::send_error::{SendError, root_cause};
+use crate::types::error::{ClientError, Setback, SetbackReason};
+use crate::types::node_url::NodeUrl;
 
 /// The largest response body that the client buffers. A larger one is rejected.
 /// Test: `oversized_response_is_rejected`.
@@ -65,16 +62,6 @@ impl AttemptOutcome {
                 matches!(reason, SetbackReason::Problem(_))
             }
         }
-    }
-
-    /// Returns the failure of an attempt at this node, or `None` for a success.
-    pub(crate) fn setback(&self, candidate: Candidate<'_>) -> Option<Box<Setback>> {
-        let reason = match self {
-            Self::Success(_) => return None,
-            Self::Rejected(problem) => SetbackReason::Problem(problem.clone()),
-            Self::NotApplied { reason, .. } | Self::Unknown { reason, .. } => reason.clone(),
-        };
-        Some(candidate.setback(reason))
     }
 }
 
@@ -346,22 +333,6 @@ fn node_id(headers: &HeaderMap) -> Option<u64> {
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let seconds = headers.get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds).min(RETRY_AFTER_MAX))
-}
-
-/// Describes a known connection or TLS failure, or else returns the innermost cause. The outer
-/// errors only repeat the address.
-pub(crate) fn root_cause(error: &(dyn Error + 'static)) -> String {
-    if let Some(failure) = ConnectionFailure::of(error) {
-        return failure.message().to_owned();
-    }
-    if let Some(tls_error) = trust::describe_tls_failure(error) {
-        return tls_error;
-    }
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
 }
 
 #[cfg(test)]

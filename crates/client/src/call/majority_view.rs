@@ -14,10 +14,13 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempt::{Attempt, AttemptKind};
-use crate::request::{Effect, Request};
-use crate::response::{AttemptOutcome, SuccessResponse};
-use crate::{Client, ClientError, NodeUrl};
+use crate::attempt::Attempt;
+use crate::attempt::hedging::AttemptKind;
+use crate::attempt::request::{Effect, Request};
+use crate::attempt::response::{AttemptOutcome, SuccessResponse};
+use crate::client::Client;
+use crate::types::error::ClientError;
+use crate::types::node_url::NodeUrl;
 
 /// How long the client waits for the other nodes. It then returns the view of the first node.
 /// Test: `view_of_a_minority_is_returned_if_no_node_reaches_a_majority`.

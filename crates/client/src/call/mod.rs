@@ -11,23 +11,30 @@
 //!   One attempt can find the effect of another, so such a response waits for the others, for as
 //!   long as `stragglers` allows.
 
+mod failed_attempts;
+mod majority_view;
+pub(crate) mod retries;
+mod stragglers;
+
 use std::time::Duration;
 
-use highwater_common::wire::{Problem, ProblemFacts};
+use highwater_common::wire::{Problem, ProblemCode, ProblemFacts};
 use reqwest::header::HeaderValue;
 use tokio::time::{Instant, sleep_until};
 
+use self::failed_attempts::{AttemptTime, FailedAttempts, is_timeout};
+use self::stragglers::RoundTrip;
+use crate::attempt::hedging::InFlight;
+use crate::attempt::request::{Effect, Request};
+use crate::attempt::response::{AttemptOutcome, ChangeStatus, SuccessResponse};
 use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, UNAUTHENTICATED};
-use crate::error::{ClientError, Setback, SetbackReason};
-use crate::failed_attempts::{AttemptTime, FailedAttempts, is_timeout};
-use crate::hedging::InFlight;
-use crate::last_address::CheckedAddresses;
-use crate::nodes::{Candidate, NodeList, Rotation};
-use crate::request::{Effect, Request};
-use crate::response::{AttemptOutcome, ChangeStatus, SuccessResponse};
-use crate::state::Shared;
-use crate::stragglers::RoundTrip;
-use crate::{Client, LOG_TARGET, NodeUrl};
+use crate::client::Client;
+use crate::client::state::Shared;
+use crate::cluster::last_address::CheckedAddresses;
+use crate::cluster::nodes::{Candidate, NodeList, Rotation};
+use crate::types::LOG_TARGET;
+use crate::types::error::{ClientError, Setback, SetbackReason};
+use crate::types::node_url::NodeUrl;
 
 /// The time that is enough for a healthy node, however long the deadline is.
 const AMPLE_TIME: Duration = Duration::from_millis(500);
@@ -496,5 +503,40 @@ impl<'a> Call<'a> {
     fn unknown_outcome(&self, last: Box<Setback>) -> ClientError {
         let way_out = self.request.effect.advice();
         ClientError::Unknown { last, way_out }
+    }
+}
+
+impl AttemptOutcome {
+    /// Returns the failure of an attempt at this node, or `None` for a success.
+    pub(crate) fn setback(&self, candidate: Candidate<'_>) -> Option<Box<Setback>> {
+        let reason = match self {
+            Self::Success(_) => return None,
+            Self::Rejected(problem) => SetbackReason::Problem(problem.clone()),
+            Self::NotApplied { reason, .. } | Self::Unknown { reason, .. } => reason.clone(),
+        };
+        Some(candidate.setback(reason))
+    }
+}
+
+impl Request {
+    /// Returns whether a smaller lease, or none, is better than waiting for a rate quota. That is
+    /// the case if this request is optional or needs more than one second's quota, or if other workers
+    /// used up the quota while it waited.
+    pub(crate) fn should_shrink_for_rate(
+        &self,
+        problem: &Problem,
+        facts: ProblemFacts,
+        candidate: Candidate<'_>,
+    ) -> bool {
+        if self.is_optional() {
+            return problem.code == ProblemCode::Quota.name();
+        }
+        let Some(rate) = facts.ids_per_second else {
+            return false;
+        };
+        let Some(count) = self.shrinkable_count() else {
+            return false;
+        };
+        rate < u64::from(count.get()) || candidate.is_retry()
     }
 }

@@ -8,7 +8,6 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use highwater_common::random;
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
@@ -37,13 +36,6 @@ impl RetryLimiter {
     }
 }
 
-/// Lengthens `delay` by a random amount of up to 25%, so that workers that failed together do not
-/// retry together.
-pub(crate) fn with_jitter(delay: Duration) -> Duration {
-    let fraction = f64::from(u32::from_le_bytes(random::bytes())) / f64::from(u32::MAX);
-    delay.mul_f64(1.0 + 0.25 * fraction)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -61,15 +53,5 @@ mod tests {
         // The bucket refills in about one second.
         let later = now + Duration::from_secs(2);
         assert_eq!(retries.reserve(later), later);
-    }
-
-    #[test]
-    fn jitter_spreads_delays_over_an_extra_quarter() {
-        let millis = |_| with_jitter(Duration::from_secs(1)).as_millis();
-
-        let delays: Vec<u128> = (0..1_000).map(millis).collect();
-
-        assert!((1_000..1_025).contains(delays.iter().min().unwrap()));
-        assert!((1_225..=1_250).contains(delays.iter().max().unwrap()));
     }
 }

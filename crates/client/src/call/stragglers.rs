@@ -9,11 +9,13 @@ use highwater_common::wire::{ClusterBody, MemberBody, ProblemFacts};
 use reqwest::Method;
 use tokio::time::{Instant, sleep_until};
 
-use crate::attempt::{Attempt, AttemptKind};
-use crate::hedging::Sent;
-use crate::request::{Effect, Request, STATUS_PATH};
-use crate::response::AttemptOutcome;
-use crate::{Client, NodeUrl, SetbackReason};
+use crate::attempt::Attempt;
+use crate::attempt::hedging::{AttemptKind, Sent};
+use crate::attempt::request::{Effect, Request, STATUS_PATH};
+use crate::attempt::response::AttemptOutcome;
+use crate::client::Client;
+use crate::types::error::SetbackReason;
+use crate::types::node_url::NodeUrl;
 
 /// The shortest wait. Together with the hedging delay, it outlasts the connect timeout.
 const GRACE: Duration = Duration::from_millis(250);

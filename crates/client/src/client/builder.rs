@@ -5,43 +5,28 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use highwater_common::secrets::{SecretError, TokenSecret};
-use highwater_common::trust::{CaFileVerifier, TrustError};
+use highwater_common::secrets::TokenSecret;
+use highwater_common::trust::CaFileVerifier;
 
-use crate::cluster_check::ClusterCheck;
-use crate::connections::Security;
-use crate::credentials::Credentials;
-use crate::fence::Fence;
-use crate::nodes::{NodeUrl, NodeUrlError, Nodes};
-use crate::per_process::PerProcess;
-use crate::resolver::Resolver;
-use crate::retries::RetryLimiter;
-use crate::sequence::Registry;
-use crate::sequence::Slots;
-use crate::state::{Shared, State};
-use crate::transport::{SendFn, Transport};
-use crate::{Client, FakeCluster, Setback};
-
-/// The maximum number of node addresses in one client. A cluster typically has 3 or 5 nodes.
-/// Test: `builder_rejects_invalid_node_count_and_deadline`.
-pub const NODES_MAX: usize = 64;
-/// The shortest allowed deadline. A call needs time for a quorum round trip and a disk write.
-pub const DEADLINE_MIN: Duration = Duration::from_millis(50);
-/// The longest allowed deadline, which equals the server's limit.
-/// Test: `builder_rejects_invalid_node_count_and_deadline`.
-pub const DEADLINE_MAX: Duration = Duration::from_secs(60);
+use crate::call::retries::RetryLimiter;
+use crate::client::Client;
+use crate::client::state::{Shared, State};
+use crate::cluster::check::ClusterCheck;
+use crate::cluster::fence::Fence;
+use crate::cluster::nodes::{Nodes, Spread};
+use crate::net::connections::Security;
+use crate::net::credentials::Credentials;
+use crate::net::fake::FakeCluster;
+use crate::net::resolver::Resolver;
+use crate::net::transport::{SendFn, Transport};
+use crate::sequence::{Registry, Slots};
+use crate::types::build_error::BuildError;
+use crate::types::error::Setback;
+use crate::types::limits::{DEADLINE_MAX, DEADLINE_MIN, NODES_MAX};
+use crate::types::node_url::NodeUrl;
+use crate::types::per_process::PerProcess;
 
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
-
-/// The policy for choosing the node that a call tries first.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Spread {
-    /// Start with the node that responded last.
-    #[default]
-    Sticky,
-    /// Start each call at the next node in the list.
-    RoundRobin,
-}
 
 /// A builder for a [`Client`], created by [`Client::builder`].
 #[derive(Debug, Clone, Default)]
@@ -224,43 +209,10 @@ impl ClientBuilder {
     }
 }
 
-/// An error from [`ClientBuilder::build`].
-#[derive(Debug, thiserror::Error)]
-pub enum BuildError {
-    /// No node address was given.
-    #[error("no node address was given: pass at least one, for example http://127.0.0.1:7101")]
-    NoNodes,
-    /// More than [`NODES_MAX`] addresses were given.
-    #[error("too many node addresses: got {count}, the limit is {NODES_MAX}")]
-    TooManyNodes {
-        /// The number of addresses given.
-        count: usize,
-    },
-    /// A node address is invalid.
-    #[error(transparent)]
-    Node(#[from] NodeUrlError),
-    /// The deadline is below [`DEADLINE_MIN`] or above [`DEADLINE_MAX`].
-    #[error("timeout {deadline:?} is out of range: use {DEADLINE_MIN:?} to {DEADLINE_MAX:?}")]
-    Deadline {
-        /// The rejected deadline.
-        deadline: Duration,
-    },
-    /// The token file is unreadable, is accessible to other users, or contains no valid token.
-    #[error(transparent)]
-    Token(#[from] SecretError),
-    /// The CA file is unreadable or contains no valid certificate.
-    #[error(transparent)]
-    Authorities(#[from] TrustError),
-    /// The TLS library could not be initialized.
-    #[error("cannot initialize TLS")]
-    Tls {
-        /// The underlying error.
-        source: rustls::Error,
-    },
-    /// The HTTP client could not be initialized.
-    #[error("cannot initialize the HTTP client")]
-    Http {
-        /// The underlying error.
-        source: reqwest::Error,
-    },
+impl FakeCluster {
+    /// Returns a builder for a client of this cluster.
+    #[must_use]
+    pub fn client_builder(&self) -> ClientBuilder {
+        ClientBuilder::default().fake(self.clone())
+    }
 }

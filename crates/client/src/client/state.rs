@@ -8,17 +8,19 @@ use std::time::Duration;
 use highwater_common::sync::IgnorePoison as _;
 use highwater_common::trust::CaFileVerifier;
 
-use crate::cluster_check::{CheckLock, ClusterCheck};
-use crate::connections::{Connections, Security};
-use crate::credentials::Credentials;
-use crate::fence::Fence;
-use crate::nodes::Nodes;
-use crate::per_process::PerProcess;
-use crate::resolver::Resolver;
-use crate::retries::RetryLimiter;
-use crate::sequence::Slots;
-use crate::sequence::{Background, Registry};
-use crate::{BuildError, Client, OpenError, Setback};
+use crate::call::retries::RetryLimiter;
+use crate::client::Client;
+use crate::cluster::check::{CheckLock, ClusterCheck};
+use crate::cluster::fence::Fence;
+use crate::cluster::nodes::Nodes;
+use crate::net::connections::{Connections, Security};
+use crate::net::credentials::Credentials;
+use crate::net::resolver::Resolver;
+use crate::net::transport::Transport;
+use crate::sequence::{Background, OpenError, Registry, Slots};
+use crate::types::build_error::BuildError;
+use crate::types::error::Setback;
+use crate::types::per_process::PerProcess;
 
 /// The state that a client shares with its background thread.
 #[derive(Debug)]
@@ -144,6 +146,17 @@ impl Client {
 
     pub(crate) fn shared(&self) -> &Shared {
         &self.state().shared
+    }
+
+    /// Returns the cluster that this client's attempts name.
+    pub(crate) fn own_cluster(&self) -> Option<String> {
+        // Other transports have no addresses.
+        if !matches!(self.transport, Transport::Network) {
+            return None;
+        }
+        let shared = self.shared();
+        let expected = shared.fence.expected_cluster();
+        expected.or_else(|| shared.nodes.learned_from())
     }
 
     /// Returns the calling process's background thread, and starts it if necessary.

@@ -16,42 +16,14 @@ use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::GrantBody;
 
-use crate::{ClientError, Grant, LOG_TARGET};
+use crate::types::LOG_TARGET;
+use crate::types::error::{ClientError, FenceReason};
+use crate::types::grant::Grant;
 
 /// The most sequences that the fence remembers. It forgets the less recently leased half when it is
 /// full.
 /// Test: `full_fence_forgets_idle_sequences_and_keeps_active_ones`.
 const REMEMBERED_MAX: usize = 100_000;
-
-/// The reason that a client rejected a grant with [`ClientError::Fenced`].
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum FenceReason {
-    /// The grant is not above the ids that this client had received before it sent the request.
-    #[error(
-        "this client has already received ids up to {highest}, so the cluster was rolled back, or \
-         restored with too small an advance"
-    )]
-    NotAbove {
-        /// The highest id received before the request.
-        highest: u64,
-    },
-    /// The grant has a lower epoch than one that this client has already seen.
-    #[error(
-        "this client has already seen epoch {seen}, so the old cluster is still running after a \
-         restore, or this is an unrelated cluster"
-    )]
-    OldEpoch {
-        /// The highest epoch that the client has seen.
-        seen: u64,
-    },
-    /// The grant comes from a different cluster than the one that this client is pinned to, or has
-    /// seen in the same epoch.
-    #[error("this client is bound to cluster {seen}")]
-    OtherCluster {
-        /// The id of the expected cluster.
-        seen: String,
-    },
-}
 
 /// How many of the client's nodes reported a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,14 +10,15 @@ use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::{Problem, ProblemCode, ProblemFacts, hint};
 use reqwest::Method;
 
-use crate::attempt::{
-    Attempt, AttemptKind, NODE_TIMEOUT_MIN, Reply, UNAUTHENTICATED, not_at_last_address,
-};
-use crate::connector::LastAddresses;
-use crate::request::{Effect, Request, STATUS_PATH};
-use crate::resolver::Source;
-use crate::response::AttemptOutcome;
-use crate::{Client, NodeUrl, SetbackReason};
+use crate::attempt::hedging::AttemptKind;
+use crate::attempt::request::{Effect, Request, STATUS_PATH};
+use crate::attempt::response::AttemptOutcome;
+use crate::attempt::{Attempt, NODE_TIMEOUT_MIN, Reply, UNAUTHENTICATED, not_at_last_address};
+use crate::client::Client;
+use crate::net::connector::LastAddresses;
+use crate::net::resolver::Source;
+use crate::types::error::SetbackReason;
+use crate::types::node_url::NodeUrl;
 
 /// The last addresses that have passed the check for the change of one call. Its retries skip the
 /// check, which could otherwise use up the token's quota each time.

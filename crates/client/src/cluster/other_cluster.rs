@@ -15,15 +15,17 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::attempt::{Attempt, AttemptKind, Reply, UNAUTHENTICATED, not_at_last_address};
-use crate::cluster_check::mismatch;
-use crate::hedging::refresh_wait;
-use crate::last_address::CheckedAddresses;
-use crate::request::{Effect, Request, STATUS_PATH};
-use crate::resolver::Source;
-use crate::response::AttemptOutcome;
-use crate::transport::Transport;
-use crate::{Client, NodeUrl, SetbackReason};
+use crate::attempt::hedging::AttemptKind;
+use crate::attempt::request::{Effect, Request, STATUS_PATH};
+use crate::attempt::response::AttemptOutcome;
+use crate::attempt::{Attempt, Reply, UNAUTHENTICATED, not_at_last_address};
+use crate::client::Client;
+use crate::cluster::check::mismatch;
+use crate::cluster::last_address::CheckedAddresses;
+use crate::net::resolver::Source;
+use crate::types::error::SetbackReason;
+use crate::types::limits::refresh_wait;
+use crate::types::node_url::NodeUrl;
 
 /// The part of `GET /v1/cluster` that shows whether a cluster runs.
 #[derive(Debug, Deserialize)]
@@ -125,17 +127,6 @@ struct Query {
 }
 
 impl Client {
-    /// Returns the cluster that this client's attempts name.
-    pub(crate) fn own_cluster(&self) -> Option<String> {
-        // Other transports have no addresses.
-        if !matches!(self.transport, Transport::Network) {
-            return None;
-        }
-        let shared = self.shared();
-        let expected = shared.fence.expected_cluster();
-        expected.or_else(|| shared.nodes.learned_from())
-    }
-
     /// Sends an attempt of a call whose earlier attempts have failed at the URLs `failed`.
     pub(crate) async fn send_to_own_cluster(
         &self,

@@ -22,10 +22,10 @@ use reqwest::{Body, Method, Request, RequestBuilder, Response, Url};
 use rustls::ClientConfig;
 use rustls::client::Resumption;
 
-use crate::BuildError;
-use crate::connector::{Addresses, Connector};
-use crate::resolver::Resolver;
-use crate::transport::SendError;
+use crate::net::connector::{Addresses, Connector};
+use crate::net::resolver::Resolver;
+use crate::net::send_error::SendError;
+use crate::types::build_error::BuildError;
 
 /// The maximum number of idle connections per node. Further ones are closed.
 /// Test: `idle_connections_are_limited_after_a_burst`.

@@ -16,8 +16,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tower_service::Service;
 
-use crate::hedging::refresh_wait;
-use crate::resolver::{Resolver, Source};
+use crate::net::resolver::{Resolver, Source};
+use crate::types::limits::refresh_wait;
 
 /// The longest wait for a TCP connection, which excludes the DNS lookup and is divided among the
 /// host's addresses. After it the attempt fails, even if its budget allows more time.

@@ -83,7 +83,7 @@ impl Credentials {
             };
             if timeout_at(deadline, read.changed()).await.is_err() {
                 let file = self.file.as_deref();
-                tracing::warn!(target: crate::LOG_TARGET, ?file, "the token file cannot be read in time");
+                tracing::warn!(target: crate::types::LOG_TARGET, ?file, "the token file cannot be read in time");
                 break;
             }
             if self.authorization().as_ref() != rejected {

@@ -19,8 +19,8 @@ use reqwest::{Method, Request, Response, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::transport::SendError;
-use crate::{ClientBuilder, to_json};
+use crate::net::send_error::SendError;
+use crate::types::to_json;
 
 /// The cluster id in the fake's grants.
 const CLUSTER: &str = "in-memory";
@@ -96,12 +96,6 @@ impl FakeCluster {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
-    }
-
-    /// Returns a builder for a client of this cluster.
-    #[must_use]
-    pub fn client_builder(&self) -> ClientBuilder {
-        ClientBuilder::default().fake(self.clone())
     }
 
     /// Applies `fault` to all later requests. [`FakeFault::None`] restores normal service.

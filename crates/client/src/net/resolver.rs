@@ -19,7 +19,7 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::NodeUrl;
+use crate::types::node_url::NodeUrl;
 
 /// How long the result of a lookup serves further connections. It limits the lookups of a burst of
 /// attempts, and is short so that address changes are followed.

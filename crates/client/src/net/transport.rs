@@ -2,47 +2,12 @@
 //! tests.
 
 use futures_core::future::BoxFuture;
-use hyper_util::client::legacy::Error as PoolError;
 use hyper_util::client::legacy::connect::CaptureConnection;
 use reqwest::{Request, RequestBuilder, Response};
 
-use crate::FakeCluster;
-use crate::connections::Connections;
-use crate::response::root_cause;
-
-/// The reason that a request got no response.
-#[derive(Debug)]
-pub enum SendError {
-    /// The connection failed, so nothing was sent.
-    NotConnected {
-        /// The error text.
-        cause: String,
-    },
-    /// The request may have been sent.
-    Lost {
-        /// The error text.
-        cause: String,
-    },
-}
-
-impl From<reqwest::Error> for SendError {
-    fn from(error: reqwest::Error) -> Self {
-        // reqwest only builds requests, so nothing was sent.
-        let cause = root_cause(&error);
-        Self::NotConnected { cause }
-    }
-}
-
-impl From<PoolError> for SendError {
-    fn from(error: PoolError) -> Self {
-        let cause = root_cause(&error);
-        if error.is_connect() {
-            Self::NotConnected { cause }
-        } else {
-            Self::Lost { cause }
-        }
-    }
-}
+use crate::net::connections::Connections;
+use crate::net::fake::FakeCluster;
+use crate::net::send_error::SendError;
 
 /// A function that sends a request in place of the network.
 pub(crate) type SendFn = fn(Request) -> BoxFuture<'static, Result<Response, SendError>>;

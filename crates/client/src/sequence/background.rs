@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::interval;
 
 use super::OpenError;
-use crate::Client;
+use crate::client::Client;
 
 /// The interval between refreshes of the member list.
 const MEMBER_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
@@ -84,7 +84,7 @@ async fn refresh_members(client: Client) {
     loop {
         // On failure, keep the known addresses.
         if let Err(error) = client.learn_members().await {
-            tracing::debug!(target: crate::LOG_TARGET, %error, "cannot refresh the member list");
+            tracing::debug!(target: crate::types::LOG_TARGET, %error, "cannot refresh the member list");
         }
         ticks.tick().await;
         client.shared().check.repeat_if_provisional();

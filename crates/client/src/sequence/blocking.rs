@@ -7,7 +7,7 @@ use highwater_common::sequence::{Range, RangeCount};
 use tokio::task::coop::unconstrained;
 
 use super::{NextError, Sequence};
-use crate::Grant;
+use crate::types::grant::Grant;
 
 /// A blocking view of a [`Sequence`], returned by [`Sequence::blocking`].
 ///

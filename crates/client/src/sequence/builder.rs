@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::reserve::RESERVE_DEFAULT;
 use super::{OpenError, ReserveError, Sequence};
-use crate::Client;
+use crate::client::Client;
 
 /// The default limits on a handle's range size. The upper limit equals a sequence's default
 /// `max_lease`.

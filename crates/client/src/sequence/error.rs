@@ -4,7 +4,8 @@ use std::io;
 
 use highwater_common::sequence::NameError;
 
-use crate::{BuildError, ClientError};
+use crate::types::build_error::BuildError;
+use crate::types::error::ClientError;
 
 /// An error from requesting ids from a [`Sequence`](super::Sequence).
 #[derive(Debug, Clone, thiserror::Error)]

@@ -14,7 +14,8 @@ use super::refill::Refill;
 use super::size::Sizer;
 use super::supply::Supply;
 use super::{Background, NextError, OpenError};
-use crate::{Client, Grant};
+use crate::client::Client;
+use crate::types::grant::Grant;
 
 /// A buffer and the task that refills it.
 #[derive(Debug)]

@@ -50,8 +50,10 @@ use std::time::{Duration, Instant};
 
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName};
 
-use crate::per_process::PerProcess;
-use crate::{Client, Grant, Setback};
+use crate::client::Client;
+use crate::types::error::Setback;
+use crate::types::grant::Grant;
+use crate::types::per_process::PerProcess;
 use builder::Options;
 use handle::Handle;
 
@@ -228,7 +230,7 @@ impl Sequence {
         self.handle.get_or_replace(|inherited| {
             let opened = Handle::open(&self.client, self.name.clone(), &self.options);
             let handle = opened.map_err(|error| {
-                tracing::warn!(target: crate::LOG_TARGET, ?error, "cannot reopen a handle after a fork");
+                tracing::warn!(target: crate::types::LOG_TARGET, ?error, "cannot reopen a handle after a fork");
                 let parent = self.handle.first_process();
                 NextError::Forked { parent }
             })?;

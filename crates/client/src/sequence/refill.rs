@@ -29,9 +29,11 @@ use super::reserve::{Need, Reading, Reserve, Shortfall};
 use super::size::Sizer;
 use super::supply::{Supply, Waiter};
 use super::{NextError, telemetry};
-use crate::failed_attempts::is_error_response;
-use crate::retries::with_jitter;
-use crate::{ClientError, Consistency, FenceReason, Grant};
+use crate::api::reads::Consistency;
+use crate::attempt::last_error::is_error_response;
+use crate::cluster::nodes::with_jitter;
+use crate::types::error::{ClientError, FenceReason};
+use crate::types::grant::Grant;
 
 /// The backoff after the first failure. It is short because the failed call has already retried
 /// every node for its whole deadline.

@@ -22,8 +22,9 @@ use super::reserve::{Need, RESERVE_DEFAULT};
 use super::size::RangePlan;
 use super::stock::Stock;
 use super::{NextError, telemetry};
-use crate::failed_attempts::LastErrorResponse;
-use crate::{Client, ClientError};
+use crate::attempt::last_error::LastErrorResponse;
+use crate::client::Client;
+use crate::types::error::ClientError;
 
 /// The buffered ids and waiters of one handle.
 #[derive(Debug)]

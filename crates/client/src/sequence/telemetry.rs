@@ -9,7 +9,7 @@ use std::time::Duration;
 use highwater_common::sequence::SequenceName;
 
 use super::reserve::Shortfall;
-use crate::ClientError;
+use crate::types::error::ClientError;
 
 #[cfg(feature = "metrics")]
 mod facade {
@@ -50,7 +50,7 @@ pub(super) fn record_lease(sequence: &SequenceName, count: u32, elapsed: Duratio
 
 /// Records a lease that failed after all its retries.
 pub(super) fn record_failure(sequence: &SequenceName, error: &ClientError) {
-    tracing::debug!(target: crate::LOG_TARGET, %sequence, %error, "range lease failed");
+    tracing::debug!(target: crate::types::LOG_TARGET, %sequence, %error, "range lease failed");
     facade::count("highwater_client_leases_failed_total", sequence, 1);
 }
 
@@ -84,13 +84,13 @@ pub(super) fn warn_of_outage(
         |it| format!("about {} s", it.as_secs()),
     );
     tracing::warn!(
-        target: crate::LOG_TARGET,
+        target: crate::types::LOG_TARGET,
         "refills are failing, and the reserve of {sequence} covers {time}: {error}"
     );
 }
 
 pub(super) fn log_end_of_outage(sequence: &SequenceName) {
-    tracing::info!(target: crate::LOG_TARGET, "the refill of {sequence} works again");
+    tracing::info!(target: crate::types::LOG_TARGET, "the refill of {sequence} works again");
 }
 
 /// Warns that the reserve has only `target` ids. `error` is that of the read or the top-up.
@@ -118,5 +118,5 @@ pub(super) fn warn_of_shortfall(
             format!(" to {target} ids for now, because the cluster rejected a lease: {error}")
         }
     };
-    tracing::warn!(target: crate::LOG_TARGET, "the reserve of {sequence} is limited{detail}");
+    tracing::warn!(target: crate::types::LOG_TARGET, "the reserve of {sequence} is limited{detail}");
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use super::*;
-use crate::resolver::UNNAMED_AGE_MAX;
+use crate::net::resolver::UNNAMED_AGE_MAX;
 
 const NAME: &str = "localhost";
 

@@ -9,9 +9,12 @@ mod single_url;
 mod stragglers;
 mod stub;
 
-use highwater_common::sequence::RangeCount;
+use std::sync::Arc;
+use std::time::Duration;
+
+use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{
-    MemberBody, MemberRole, Problem, ProblemFacts, ProblemOutcome, Urgency,
+    ClusterBody, ImportBody, MemberBody, MemberRole, Problem, ProblemFacts, ProblemOutcome, Urgency,
 };
 use reqwest::Method;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -20,8 +23,8 @@ use tokio::task::JoinSet;
 
 use self::stub::{Reply, Stub, http_reply, member_of, read_request};
 use super::*;
-use crate::failed_attempts::LastErrorResponse;
-use crate::request::{Effect, Request};
+use crate::attempt::last_error::LastErrorResponse;
+use crate::attempt::request::{Effect, Request};
 
 fn granted() -> Reply {
     Reply::Http {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::*;
+use crate::attempt::request;
 
 /// The hedge delay and the shortest wait.
 const BRIEF: Duration = Duration::from_millis(1_050);

@@ -2,7 +2,7 @@
 
 use highwater_common::connection::ConnectionFailure;
 
-use crate::{Setback, SetbackReason};
+use crate::types::error::{Setback, SetbackReason};
 
 impl Setback {
     /// Returns the fix for a URL without a port, if the wrong port can explain this failure. Such a

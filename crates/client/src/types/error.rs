@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use highwater_common::wire::{Problem, ProblemOutcome};
 
-use crate::advice::FENCED_HINT;
-use crate::{FenceReason, Grant, NodeUrl};
+use crate::types::advice::FENCED_HINT;
+use crate::types::grant::Grant;
+use crate::types::node_url::NodeUrl;
 
 /// The error of a failed call.
 ///
@@ -204,4 +205,34 @@ impl fmt::Display for Setback {
             }
         }
     }
+}
+
+/// The reason that a client rejected a grant with [`ClientError::Fenced`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FenceReason {
+    /// The grant is not above the ids that this client had received before it sent the request.
+    #[error(
+        "this client has already received ids up to {highest}, so the cluster was rolled back, or \
+         restored with too small an advance"
+    )]
+    NotAbove {
+        /// The highest id received before the request.
+        highest: u64,
+    },
+    /// The grant has a lower epoch than one that this client has already seen.
+    #[error(
+        "this client has already seen epoch {seen}, so the old cluster is still running after a \
+         restore, or this is an unrelated cluster"
+    )]
+    OldEpoch {
+        /// The highest epoch that the client has seen.
+        seen: u64,
+    },
+    /// The grant comes from a different cluster than the one that this client is pinned to, or has
+    /// seen in the same epoch.
+    #[error("this client is bound to cluster {seen}")]
+    OtherCluster {
+        /// The id of the expected cluster.
+        seen: String,
+    },
 }

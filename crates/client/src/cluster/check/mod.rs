@@ -19,11 +19,13 @@ use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::{Problem, ProblemCode, hint};
 use tokio::time::{Instant, timeout_at};
 
-use crate::advice::FENCED_HINT;
+use crate::attempt::request::Effect;
 use crate::attempt::{ATTEMPT_TIME_MIN, Attempt};
-use crate::fence::{Fence, ReportedBy};
-use crate::request::Effect;
-use crate::{Client, ClientError, NodeUrl, SetbackReason};
+use crate::client::Client;
+use crate::cluster::fence::{Fence, ReportedBy};
+use crate::types::advice::FENCED_HINT;
+use crate::types::error::{ClientError, SetbackReason};
+use crate::types::node_url::NodeUrl;
 use probe::{Identity, Report};
 
 /// Lets concurrent calls share one check. Holds the last failure and its time.
@@ -220,7 +222,7 @@ impl Client {
         for &(node, Identity { cluster, .. }) in &members {
             if *cluster != selected.cluster {
                 let expected = &selected.cluster;
-                tracing::warn!(target: crate::LOG_TARGET, %node, cluster, expected, "skipping a node of another cluster");
+                tracing::warn!(target: crate::types::LOG_TARGET, %node, cluster, expected, "skipping a node of another cluster");
                 excluded.push(node.clone());
             }
         }

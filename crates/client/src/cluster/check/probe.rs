@@ -9,13 +9,15 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, AttemptKind, NODE_TIMEOUT_MIN, UNAUTHENTICATED};
-use crate::hedging::InFlight;
-use crate::nodes::backoff;
-use crate::request::{Effect, Request, STATUS_PATH};
-use crate::resolver::Source;
-use crate::response::AttemptOutcome;
-use crate::{Client, ClientError, NodeUrl, Setback, SetbackReason};
+use crate::attempt::hedging::{AttemptKind, InFlight};
+use crate::attempt::request::{Effect, Request, STATUS_PATH};
+use crate::attempt::response::AttemptOutcome;
+use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, NODE_TIMEOUT_MIN, UNAUTHENTICATED};
+use crate::client::Client;
+use crate::cluster::nodes::backoff;
+use crate::net::resolver::Source;
+use crate::types::error::{ClientError, Setback, SetbackReason};
+use crate::types::node_url::NodeUrl;
 
 /// How long the client waits for the other nodes after the first response. It is shorter than the
 /// agent's readiness check. The check ignores nodes that have not responded by then.

@@ -1,0 +1,187 @@
+//! The address of a node, and its validation.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::str::FromStr;
+
+use reqwest::Url;
+
+/// The address of a node's HTTP API: `http://host:port` or `https://host:port`. The address of a
+/// reverse proxy may have a path prefix, as in `https://host/ids`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeUrl(Url);
+
+impl NodeUrl {
+    /// Returns whether the address uses TLS.
+    pub(crate) fn is_secure(&self) -> bool {
+        self.0.scheme() == "https"
+    }
+
+    pub(crate) fn host(&self) -> &str {
+        self.0.host_str().unwrap_or_default()
+    }
+
+    pub(crate) fn port(&self) -> u16 {
+        self.0.port_or_known_default().unwrap_or_default()
+    }
+
+    /// Returns whether the address has the default port of its scheme and no path prefix.
+    pub(crate) fn is_bare_host(&self) -> bool {
+        self.0.port().is_none() && self.prefix().is_empty()
+    }
+
+    /// Returns the URL of another node at `address`, with the same scheme.
+    pub(crate) fn with_address(&self, address: &str) -> Option<Self> {
+        format!("{}://{address}", self.0.scheme()).parse().ok()
+    }
+
+    pub(crate) fn join(&self, path: &str) -> Url {
+        let mut url = self.0.clone();
+        url.set_path(&format!("{}{path}", self.prefix()));
+        url
+    }
+
+    /// Returns the path prefix without a trailing slash. It is empty for a node's own address.
+    pub(crate) fn prefix(&self) -> &str {
+        self.0.path().trim_end_matches('/')
+    }
+}
+
+/// The hosts from which an address is reachable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AddressScope {
+    /// Only the node's own host.
+    Loopback,
+    /// Any host.
+    Network,
+    /// A wildcard address such as `0.0.0.0`, which identifies no host.
+    Unspecified,
+}
+
+impl NodeUrl {
+    pub(crate) fn scope(&self) -> AddressScope {
+        let host = self.host();
+        match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(address) if address.is_unspecified() => AddressScope::Unspecified,
+            Ok(address) if address.is_loopback() => AddressScope::Loopback,
+            Err(_) if host == "localhost" => AddressScope::Loopback,
+            Ok(_) | Err(_) => AddressScope::Network,
+        }
+    }
+}
+
+impl FromStr for NodeUrl {
+    type Err = NodeUrlError;
+
+    fn from_str(text: &str) -> Result<Self, NodeUrlError> {
+        let invalid = |reason| NodeUrlError {
+            text: text.to_owned(),
+            reason,
+        };
+        let full = if text.contains("://") {
+            text.to_owned()
+        } else {
+            format!("http://{text}")
+        };
+        let mut url = Url::parse(&full).map_err(|_reason| invalid(NodeUrlFault::Syntax))?;
+        if !["http", "https"].contains(&url.scheme()) {
+            return Err(invalid(NodeUrlFault::Scheme));
+        }
+        let bare = url.query().is_none()
+            && url.fragment().is_none()
+            && url.username().is_empty()
+            && url.password().is_none();
+        if !bare || !url.has_host() {
+            return Err(invalid(NodeUrlFault::Parts));
+        }
+        let prefix = url.path().trim_end_matches('/').to_owned();
+        // These paths are mistakes: a file name or a mistyped scheme, two URLs, or an API path.
+        let is_mistake = !text.contains("://")
+            || prefix.contains("//")
+            || prefix.split('/').nth(1) == Some("v1");
+        if !prefix.is_empty() && is_mistake {
+            return Err(invalid(NodeUrlFault::Path));
+        }
+        url.set_path(&prefix);
+        Ok(Self(url))
+    }
+}
+
+impl fmt::Display for NodeUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.0.as_str().trim_end_matches('/'))
+    }
+}
+
+/// An error for a string that is not a valid node address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid node address {text:?}: {reason}")]
+pub struct NodeUrlError {
+    text: String,
+    reason: NodeUrlFault,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+enum NodeUrlFault {
+    #[error("expected http://HOST:PORT, for example http://127.0.0.1:7101")]
+    Syntax,
+    #[error("the scheme must be http:// or https://")]
+    Scheme,
+    #[error("expected http://HOST:PORT with no query or user name")]
+    Parts,
+    #[error("expected http://HOST:PORT, or http://HOST:PORT/PREFIX for a proxy, without /v1")]
+    Path,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn address_parses_with_or_without_scheme() {
+        for (text, expected) in [
+            ("http://127.0.0.1:7101", "http://127.0.0.1:7101"),
+            ("http://127.0.0.1:7101/", "http://127.0.0.1:7101"),
+            ("127.0.0.1:7101", "http://127.0.0.1:7101"),
+            ("localhost:7101", "http://localhost:7101"),
+            ("http://[::1]:7101", "http://[::1]:7101"),
+            ("https://a.example:7101/", "https://a.example:7101"),
+            ("https://a.example/api/v1/", "https://a.example/api/v1"),
+        ] {
+            assert_eq!(text.parse::<NodeUrl>().unwrap().to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn invalid_address_is_rejected_with_a_hint() {
+        for (text, reason) in [
+            (
+                "",
+                "expected http://HOST:PORT, for example http://127.0.0.1:7101",
+            ),
+            (
+                "http://",
+                "expected http://HOST:PORT, for example http://127.0.0.1:7101",
+            ),
+            (
+                "ftp://127.0.0.1:7101",
+                "the scheme must be http:// or https://",
+            ),
+            (
+                "http://127.0.0.1:7101/v1",
+                "expected http://HOST:PORT, or http://HOST:PORT/PREFIX for a proxy, without /v1",
+            ),
+            (
+                "http://me@127.0.0.1:7101",
+                "expected http://HOST:PORT with no query or user name",
+            ),
+        ] {
+            let error = text.parse::<NodeUrl>().unwrap_err();
+
+            assert_eq!(
+                error.to_string(),
+                format!("invalid node address {text:?}: {reason}")
+            );
+        }
+    }
+}
