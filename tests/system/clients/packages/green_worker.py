@@ -280,7 +280,7 @@ def forked_during_a_native_log_write() -> None:
 
 
 def forked_during_a_green_log_write() -> None:
-    """The handler cannot continue during the fork. A wait for it would exceed the test's timeout."""
+    """The handler cannot continue during the fork, so the fork must not wait for it."""
     patch()
     logging = importlib.import_module("logging")
     queue = importlib.import_module("queue")
@@ -289,7 +289,7 @@ def forked_during_a_green_log_write() -> None:
     arrived = queue.Queue()
     allowed = queue.Queue()
     handler = logging.Handler()
-    handler.emit = lambda record: (arrived.put(record.msg), allowed.get(timeout=20))
+    handler.emit = lambda record: (arrived.put(record.msg), arrived.put(allowed.get(timeout=20)))
     logging.basicConfig(handlers=[handler])
     module.log(logging.WARNING, "first")
     module.log(logging.WARNING, "second")
@@ -297,9 +297,9 @@ def forked_during_a_green_log_write() -> None:
     if os.fork() == 0:
         os._exit(0)
     assert os.wait()[1] == 0
-    assert arrived.empty(), "the fork waited until the handler gave up"
-    allowed.put(None)
-    allowed.put(None)
+    allowed.put("resumed")
+    allowed.put("resumed")
+    assert arrived.get(timeout=20) == "resumed", "the fork waited until the handler gave up"
     assert arrived.get(timeout=20) == "second"
 
 
