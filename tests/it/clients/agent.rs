@@ -588,8 +588,8 @@ async fn becomes_ready_without_a_lease_after_a_restore_with_a_silent_host() {
     take_backup(&urls[0], &backup);
     cluster.kill(&[1]).await.unwrap();
     let data_dir = cluster.data_dir(1).unwrap();
-    fs::remove_dir_all(&data_dir).unwrap();
-    let restored = run_restore(&backup, &data_dir, &["--advance-suggested"]);
+    fs::remove_dir_all(data_dir).unwrap();
+    let restored = run_restore(&backup, data_dir, &["--advance-suggested"]);
     assert_eq!(restored.exit, 0, "{}", restored.err);
 
     cluster.start_all().unwrap();
