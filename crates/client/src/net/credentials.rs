@@ -41,6 +41,7 @@ impl Credentials {
         let token = secrets::read_token(file)?;
         if !platform::CHECKS_PERMISSIONS {
             tracing::warn!(
+                target: "highwater_client::credentials",
                 file = %file.display(),
                 "the token file's permissions are not checked on this system; make sure that other \
                  users cannot read it"
