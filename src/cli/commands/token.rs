@@ -222,7 +222,16 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
             overlap,
             secret,
             connect,
-        } => rotate(&connect.client()?, &name, overlap, &secret, output)?,
+        } => {
+            let request = PutTokenBody {
+                hash: String::new(),
+                scopes: None,
+                limits: None,
+                expires_in_seconds: None,
+                overlap_seconds: Some(overlap.as_secs()),
+            };
+            issue_secret(&connect.client()?, &name, request, &secret, output)?;
+        }
         TokenCommand::SequenceLimit {
             name,
             limit,
@@ -278,38 +287,6 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
     issue_secret(&client, &name, request, &args.secret, output)
 }
 
-/// Replaces a token's secret, and warns if that ends the overlap of an earlier rotation.
-fn rotate(
-    client: &Client,
-    name: &TokenName,
-    overlap: Duration,
-    secret: &SecretArgs,
-    output: &Output,
-) -> Result<(), CliError> {
-    let earlier_overlap_end = match block_on(client.tokens().get(name))? {
-        Ok(token) => token.former_expires_at,
-        // The rotation is rejected too, and its error names the right fix.
-        Err(ClientError::Refused { .. }) => None,
-        Err(error) => return Err(error.into()),
-    };
-    let request = PutTokenBody {
-        hash: String::new(),
-        scopes: None,
-        limits: None,
-        expires_in_seconds: None,
-        overlap_seconds: Some(overlap.as_secs()),
-    };
-    issue_secret(client, name, request, secret, output)?;
-    if let Some(left) = earlier_overlap_end.and_then(seconds_until) {
-        output.note(format_args!(
-            "warning: the oldest secret of {name} is now revoked, although its overlap had {} left, \
-             because a token keeps only one old secret; give its clients the new secret now",
-            short_duration(left)
-        ));
-    }
-    Ok(())
-}
-
 /// Generates a secret, registers its hash with the cluster, and prints the secret or writes it to a
 /// file.
 fn issue_secret(
@@ -331,7 +308,21 @@ fn issue_secret(
         expires_in_seconds: args.expires_in.map(|time| time.as_secs()),
         ..request
     };
+    let is_rotation = request.overlap_seconds.is_some();
+    let earlier_overlap = if is_rotation {
+        overlap_left(client, name)?
+    } else {
+        None
+    };
     let body = block_on(async { client.tokens().put(name, &request).await })??;
+    if let Some(left) = earlier_overlap {
+        output.note(format_args!(
+            "warning: this rotation revoked the oldest secret of {name}, whose overlap had {} left, \
+             because a token keeps only one old secret; give the new secret to every client that \
+             still uses the oldest one",
+            short_duration(left)
+        ));
+    }
     let scopes = body.scopes.clone();
     let unconfirmed = body.unconfirmed.clone();
     match (draft, &args.out) {
@@ -350,6 +341,16 @@ fn issue_secret(
     }
     warn_unconfirmed(&unconfirmed, output);
     Ok(())
+}
+
+/// Returns the seconds for which the token's old secret is still valid, if it is.
+fn overlap_left(client: &Client, name: &TokenName) -> Result<Option<u64>, CliError> {
+    match block_on(client.tokens().get(name))? {
+        Ok(token) => Ok(token.former_expires_at.and_then(seconds_until)),
+        // The rotation is rejected too, and its error names the right fix.
+        Err(ClientError::Refused { .. }) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }
 
 fn display_path(path: &Path) -> String {

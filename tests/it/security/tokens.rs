@@ -852,6 +852,20 @@ async fn rotation_warns_only_if_it_ends_an_earlier_overlap() {
     }
 }
 
+#[test]
+fn rotation_rejects_an_unwritable_file_before_it_calls_the_cluster() {
+    let directory = tempfile::tempdir().unwrap();
+    let out = directory.path().join("missing/w.token");
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", silent.local_addr().unwrap());
+    let flags = ["--out", out.to_str().unwrap(), "--url", &url];
+
+    let rotated = highwater(&[&["token", "rotate", "w", "--timeout", "1s"], &flags[..]].concat());
+
+    assert_eq!(rotated.exit, 2, "{}", rotated.err);
+    assert!(rotated.err.contains("cannot write"), "{}", rotated.err);
+}
+
 async fn wait_until_rejected(guarded: &AuthCluster, token: &str) {
     let url = format!("{}/v1/cluster/members", guarded.cluster.urls()[0]);
     let is_rejected = async || send_with_token(&url, "GET", "", token).await.status == 401;
