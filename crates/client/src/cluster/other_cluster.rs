@@ -166,7 +166,7 @@ impl Client {
         if served_at == Some(address.ip()) {
             return reply.outcome;
         }
-        // The search has had one half of a read's limit, so the node must respond in the other.
+        // The search may have used half of a read's limit, so this request gets the other half.
         let deadline = match self.read_limit {
             Some(limit) => attempt.deadline.min(Instant::now() + limit / 2),
             None => attempt.deadline,

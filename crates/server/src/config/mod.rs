@@ -397,9 +397,9 @@ pub enum ConfigError {
     Secret(#[from] SecretError),
     /// The admin token file contains something other than a token.
     #[error(
-        "{} does not contain a valid token: a token must start with {TOKEN_PREFIX}; replace the \
-         file with the other nodes' admin token, or in a new cluster with the file from highwater \
-         token generate --out new.token",
+        "{} does not contain a valid token: a token must start with {TOKEN_PREFIX}; copy the \
+         admin token file from another node, or for a new cluster use the file from highwater token \
+         generate --out new.token",
         path.display()
     )]
     NoAdminToken { path: PathBuf },
