@@ -159,12 +159,16 @@ class ResolverTest extends Support {
             held.acquire();
             return server.lookup(host);
         };
-        var waiting = nodes.known().stream().filter(one -> !one.hasIpAddress())
-                .map(one -> Task.start(() -> resolver.resolve(attempt(one)))).toList();
-        waitUntil(() -> held.getQueueLength() == waiting.size());
-        held.release(waiting.size());
-        for (Task<Addresses> task : waiting) {
-            waitUntil(task.result()::isDone);
+        var hosts = nodes.known().stream().filter(one -> !one.hasIpAddress()).map(Node::host).toList();
+        // A refusal leaves a lookup in flight, which may use the previous name server. The next one starts after it.
+        waitUntil(() -> {
+            hosts.forEach(resolver::startLookup);
+            return held.getQueueLength() == hosts.size();
+        });
+        var lookupsInFlight = hosts.stream().map(resolver::startLookup).toList();
+        held.release(hosts.size());
+        for (var lookup : lookupsInFlight) {
+            waitUntil(lookup.result()::isDone);
         }
     }
 
