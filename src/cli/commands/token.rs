@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use clap::Subcommand;
-use highwater_client::{BuildError, Client, ClientError};
+use highwater_client::{BuildError, Client};
 use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
 use highwater_common::sequence::{AnyScope, Scopes, TokenLimits, TokenName};
 use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
@@ -309,19 +309,15 @@ fn issue_secret(
         ..request
     };
     let is_rotation = request.overlap_seconds.is_some();
-    let earlier_overlap = if is_rotation {
-        overlap_left(client, name)?
+    // This read only feeds a warning, so its failure must not change the command's result.
+    let before = if is_rotation {
+        block_on(client.tokens().get(name))?.ok()
     } else {
         None
     };
     let body = block_on(async { client.tokens().put(name, &request).await })??;
-    if let Some(left) = earlier_overlap {
-        output.note(format_args!(
-            "warning: this rotation revoked the oldest secret of {name}, whose overlap had {} left, \
-             because a token keeps only one old secret; give the new secret to every client that \
-             still uses the oldest one",
-            short_duration(left)
-        ));
+    if is_rotation {
+        warn_of_ended_overlap(name, before.as_ref(), output);
     }
     let scopes = body.scopes.clone();
     let unconfirmed = body.unconfirmed.clone();
@@ -343,13 +339,24 @@ fn issue_secret(
     Ok(())
 }
 
-/// Returns the seconds for which the token's old secret is still valid, if it is.
-fn overlap_left(client: &Client, name: &TokenName) -> Result<Option<u64>, CliError> {
-    match block_on(client.tokens().get(name))? {
-        Ok(token) => Ok(token.former_expires_at.and_then(seconds_until)),
-        // The rotation is rejected too, and its error names the right fix.
-        Err(ClientError::Refused { .. }) => Ok(None),
-        Err(error) => Err(error.into()),
+/// Warns if a rotation has ended the overlap of an earlier one. `before` is the token before the
+/// rotation, or `None` if it could not be read.
+fn warn_of_ended_overlap(name: &TokenName, before: Option<&TokenBody>, output: &Output) {
+    let Some(before) = before else {
+        output.note(format_args!(
+            "warning: cannot read whether {name} was in the overlap of an earlier rotation; if it \
+             was, its oldest secret is revoked, so give the new secret to every client that still \
+             uses the oldest one"
+        ));
+        return;
+    };
+    if let Some(left) = before.former_expires_at.and_then(seconds_until) {
+        output.note(format_args!(
+            "warning: this rotation revoked the oldest secret of {name}, whose overlap had {} left, \
+             because a token keeps only one old secret; give the new secret to every client that \
+             still uses the oldest one",
+            short_duration(left)
+        ));
     }
 }
 

@@ -853,17 +853,24 @@ async fn rotation_warns_only_if_it_ends_an_earlier_overlap() {
 }
 
 #[test]
-fn rotation_rejects_an_unwritable_file_before_it_calls_the_cluster() {
+fn rotation_keeps_its_exit_codes_if_the_token_cannot_be_read() {
     let directory = tempfile::tempdir().unwrap();
-    let out = directory.path().join("missing/w.token");
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", silent.local_addr().unwrap());
-    let flags = ["--out", out.to_str().unwrap(), "--url", &url];
 
-    let rotated = highwater(&[&["token", "rotate", "w", "--timeout", "1s"], &flags[..]].concat());
+    for (file, exit, error) in [
+        ("missing/w.token", 2, "cannot write"),
+        ("w.token", 7, "the outcome is unknown"),
+    ] {
+        let out = directory.path().join(file);
+        let flags = ["--out", out.to_str().unwrap(), "--url", &url];
 
-    assert_eq!(rotated.exit, 2, "{}", rotated.err);
-    assert!(rotated.err.contains("cannot write"), "{}", rotated.err);
+        let rotated =
+            highwater(&[&["token", "rotate", "w", "--timeout", "3s"], &flags[..]].concat());
+
+        assert_eq!(rotated.exit, exit, "{}", rotated.err);
+        assert!(rotated.err.contains(error), "{}", rotated.err);
+    }
 }
 
 async fn wait_until_rejected(guarded: &AuthCluster, token: &str) {
