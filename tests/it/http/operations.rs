@@ -95,9 +95,10 @@ async fn list_is_sorted_and_paginated() {
     assert_eq!(within.json()["next"], json!(null));
     assert_eq!(names(&between), ["n001", "n002"]);
     assert_eq!(between.json()["next"], json!("n002"));
-    let alone = send("GET", &format!("{list}/n001"), "", &[]).await;
-    assert_eq!(between.json()["sequences"][0], alone.json());
-    assert_eq!(alone.json()["retired"], json!(true));
+    let listed = read_without_rates(&format!("{list}?prefix=n001")).await;
+    let alone = read_without_rates(&format!("{list}/n001")).await;
+    assert_eq!(listed["sequences"][0], alone);
+    assert_eq!(alone["retired"], json!(true));
     assert_eq!(none.json(), json!({"sequences": [], "next": null}));
 }
 
