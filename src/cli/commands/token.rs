@@ -4,10 +4,11 @@
 use std::io::ErrorKind;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use clap::Subcommand;
 use highwater_client::{BuildError, Client};
+use highwater_common::clock::unix_ms;
 use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
 use highwater_common::sequence::{AnyScope, Scopes, TokenLimits, TokenName};
 use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
@@ -375,8 +376,7 @@ fn warn_unconfirmed(unconfirmed: &[u64], output: &Output) {
 
 /// Returns the current time in Unix seconds.
 fn now() -> u64 {
-    let elapsed = SystemTime::UNIX_EPOCH.elapsed();
-    elapsed.map_or(0, |now| now.as_secs())
+    unix_ms() / 1_000
 }
 
 /// Returns the seconds until a Unix time, or `None` if that time has come.
