@@ -487,16 +487,18 @@ fn cert_rejects_overwrite_url_and_mismatched_ca_key() {
 
 const MISSING_ADDRESS: &str = "certificate does not list the advertised API address";
 
-/// Starts a single node with TLS and these flags, and waits until it listens.
+/// Starts a single node with TLS and these flags, and waits until its log covers the loading of its
+/// certificate.
 async fn start_with_tls(certificates: &Certificates, flags: &[&str]) -> Node {
     let data_dir = certificates.directory.join("data");
     let mut arguments = os_args(&["serve", "--peer-listen", "127.0.0.1:0"]);
-    arguments.extend(["--data-dir".into(), data_dir.clone().into()]);
+    arguments.extend(["--data-dir".into(), data_dir.into()]);
     arguments.extend(certificates.api_flags().into_iter().map(Into::into));
     let log = certificates.directory.join("log");
     let node = Node::start(&log, with_args(arguments, flags));
-    let listens = async || data_dir.join("ready.json").exists();
-    wait_until("the node listens", listens).await;
+    // The node queues its log, so only a later line shows that a warning would have been written.
+    let has_started = async || node.log().contains("starting a new cluster");
+    wait_until("the node has logged its start", has_started).await;
     node
 }
 
