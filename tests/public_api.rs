@@ -1,4 +1,4 @@
-//! The public Rust API of releases 0.1.0 to 0.10.0. If this file stops compiling, so do programs
+//! The public Rust API of releases 0.1.0 to 0.10.1. If this file stops compiling, so do programs
 //! written against them.
 //!
 //! Add to it, but do not change or remove a line. A new variant of an enum or a new field of a
