@@ -1,10 +1,11 @@
-//! Reads the text files that users supply, with a size limit and in the encoding they were saved in.
+//! Reads the text files that users supply, with a size limit. A file is UTF-8, unless its byte
+//! order mark declares UTF-16.
 
 use std::fs::File;
 use std::io::{self, Cursor, Read};
 use std::path::Path;
 
-use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
+use encoding_rs::UTF_8;
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
 use super::error::CliError;
@@ -22,7 +23,7 @@ pub(super) fn display_name(path: &Path) -> String {
 }
 
 /// Reads a whole file, or standard input for `-`, and decodes it. The result has no byte order
-/// mark. Fails if the input is larger than `limit` bytes.
+/// mark. Fails if the input is larger than `limit` bytes, or if any of it is invalid text.
 pub(super) fn read_text(path: &Path, limit: u64) -> Result<String, CliError> {
     Input::open(path)?.text(limit)
 }
@@ -80,13 +81,21 @@ impl Input {
 
     /// Returns the start of the text, with a replacement for each invalid character.
     pub(super) fn head(&self) -> String {
-        let encoding = sniff(&self.head).map_or(UTF_8, |(encoding, _)| encoding);
-        let (text, _, _) = encoding.decode(&self.head);
-        text.into_owned()
+        decode(&self.head)
     }
 
     /// Returns the whole text, like [`read_text`].
     pub(super) fn text(self, limit: u64) -> Result<String, CliError> {
+        self.read(limit, decode_strictly)
+    }
+
+    /// Returns the whole text, with a replacement for each invalid character. The caller must reject
+    /// a replacement in any value that it uses.
+    pub(super) fn lossy_text(self, limit: u64) -> Result<String, CliError> {
+        self.read(limit, |bytes| Ok(decode(bytes)))
+    }
+
+    fn read(self, limit: u64, decode: fn(&[u8]) -> io::Result<String>) -> Result<String, CliError> {
         let Self {
             name,
             size,
@@ -95,18 +104,29 @@ impl Input {
         } = self;
         let bytes = read_bytes(Cursor::new(head).chain(rest), size, limit);
         bytes
-            .and_then(decode)
+            .and_then(|bytes| decode(&bytes))
+            .and_then(reject_zero_bytes)
             .map_err(|source| CliError::Read { name, source })
     }
 
-    /// Returns the bytes without a byte order mark. Only UTF-16 is converted, to UTF-8.
+    /// Returns the bytes, like [`decode_stream`].
     pub(super) fn stream(self) -> impl Read {
-        let encoding = sniff(&self.head).map(|(encoding, _)| encoding);
-        let mut decoder = DecodeReaderBytesBuilder::new();
-        decoder.encoding(encoding.filter(|encoding| *encoding != UTF_8));
-        decoder.utf8_passthru(true).strip_bom(true);
-        decoder.build(Cursor::new(self.head).chain(self.rest))
+        decode_stream(Cursor::new(self.head).chain(self.rest))
     }
+}
+
+/// Returns the text, with a replacement for each invalid character.
+pub(super) fn decode(bytes: &[u8]) -> String {
+    let (text, _, _) = UTF_8.decode(bytes);
+    text.into_owned()
+}
+
+/// Returns the bytes without a byte order mark. Only UTF-16 is converted, to UTF-8.
+pub(super) fn decode_stream(source: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new()
+        .utf8_passthru(true)
+        .strip_bom(true)
+        .build(source)
 }
 
 /// Reads at most `limit` bytes. `size` is the expected size, or 0 for a stream.
@@ -125,16 +145,6 @@ fn read_bytes(source: impl Read, size: u64, limit: u64) -> io::Result<Vec<u8>> {
         0 => Ok(bytes),
         _ => Err(too_large()),
     }
-}
-
-/// Returns the encoding that the first bytes of a file reveal, and the length of its byte order
-/// mark. UTF-16 without a mark is recognized by the zero bytes of its first two ASCII characters.
-pub(super) fn sniff(start: &[u8]) -> Option<(&'static Encoding, usize)> {
-    Encoding::for_bom(start).or(match start {
-        [1..=255, 0, 1..=255, 0, ..] => Some((UTF_16LE, 0)),
-        [0, 1..=255, 0, 1..=255, ..] => Some((UTF_16BE, 0)),
-        _ => None,
-    })
 }
 
 /// Describes a file that starts with the signature of a common binary format, and says what to do.
@@ -168,28 +178,24 @@ fn check_text(start: &[u8]) -> io::Result<()> {
     binary_format(start).map_or(Ok(()), |reason| Err(invalid(reason)))
 }
 
-/// Decodes UTF-8, UTF-16 or, failing those, Windows-1252. The other legacy code pages agree with
-/// Windows-1252 on ASCII, which is all that names and numbers contain.
-fn decode(bytes: Vec<u8>) -> io::Result<String> {
-    let text = match sniff(&bytes) {
-        Some((encoding, mark)) => {
-            let body = bytes.get(mark..).unwrap_or_default();
-            let text = encoding.decode_without_bom_handling_and_without_replacement(body);
-            let cut = || {
-                invalid(&format!(
-                    "it is not valid {}, or it is truncated",
-                    encoding.name()
-                ))
-            };
-            text.ok_or_else(cut)?.into_owned()
-        }
-        None => String::from_utf8(bytes).unwrap_or_else(|error| {
-            let (text, _) = WINDOWS_1252.decode_without_bom_handling(error.as_bytes());
-            text.into_owned()
-        }),
-    };
+fn decode_strictly(bytes: &[u8]) -> io::Result<String> {
+    let (text, encoding, has_errors) = UTF_8.decode(bytes);
+    if has_errors {
+        let before = text
+            .chars()
+            .take_while(|it| *it != char::REPLACEMENT_CHARACTER);
+        let line = before.filter(|it| *it == '\n').count() + 1;
+        let encoding = encoding.name();
+        let reason = format!("line {line} is not valid {encoding}; save the file as UTF-8");
+        return Err(invalid(&reason));
+    }
+    Ok(text.into_owned())
+}
+
+fn reject_zero_bytes(text: String) -> io::Result<String> {
     if text.contains('\0') {
-        return Err(invalid("it contains zero bytes, so it is not a text file"));
+        let reason = "it contains zero bytes; if it is a text file, save it as UTF-8";
+        return Err(invalid(reason));
     }
     Ok(text)
 }
@@ -204,34 +210,41 @@ mod tests {
         text.encode_utf16().flat_map(to_bytes).collect()
     }
 
+    fn read(bytes: Vec<u8>) -> Result<String, CliError> {
+        Input::new("f".to_owned(), 0, Box::new(Cursor::new(bytes)))?.text(1 << 20)
+    }
+
     #[test]
-    fn common_encodings_decode_to_the_same_text() {
+    fn byte_order_mark_chooses_the_encoding() {
         let marked = format!("\u{feff}{TEXT}");
         for bytes in [
             TEXT.into(),
             marked.clone().into(),
             utf16(&marked, u16::to_le_bytes),
             utf16(&marked, u16::to_be_bytes),
-            utf16(TEXT, u16::to_le_bytes),
-            utf16(TEXT, u16::to_be_bytes),
-            b"sequence,at_least\r\ncaf\xe9,1\r\n".to_vec(),
         ] {
-            assert_eq!(decode(bytes).unwrap(), TEXT);
+            let streamed = io::read_to_string(decode_stream(bytes.as_slice()));
+            assert_eq!(streamed.unwrap(), TEXT);
+            assert_eq!(read(bytes).unwrap(), TEXT);
         }
     }
 
     #[test]
-    fn binary_and_truncated_files_are_rejected_with_the_cause() {
+    fn binary_files_and_invalid_text_are_rejected_with_the_cause() {
         for (bytes, cause) in [
             (&b"PK\x03\x04\x14\x00"[..], "spreadsheet"),
             (b"\x1f\x8b\x08", "gzip"),
             (b"BZh91AY&SY", "bzip2"),
             (b"PGDMP\x01\x0e", "pg_restore"),
-            (b"\xff\xfe1\x002", "truncated"),
+            (b"\xff\xfe1\x002", "line 1 is not valid UTF-16LE"),
+            (
+                b"a\r\n# caf\xe9",
+                "line 2 is not valid UTF-8; save the file",
+            ),
+            (b"a\0,\x001\0", "save it as UTF-8"),
             (b"photos,12\0\0\0", "zero bytes"),
         ] {
-            let text = check_text(bytes).and_then(|()| decode(bytes.to_vec()));
-            let error = text.unwrap_err().to_string();
+            let error = format!("{:?}", read(bytes.to_vec()).unwrap_err());
             assert!(error.contains(cause), "{error}");
         }
     }

@@ -109,7 +109,7 @@ fn read_file(
         read.map_err(|source| CliError::Read { name, source })?;
         list.finish()
     } else {
-        list.parse(&input.text(LIST_BYTES_MAX)?)
+        list.parse(&input.lossy_text(LIST_BYTES_MAX)?)
     };
     let (marks, warnings) = parsed.map_err(|ListError { what, why, fix }| CliError::Input {
         code,

@@ -1,7 +1,7 @@
 //! Maps the names in a header row, or the keys of a JSON object, to the fields of an entry.
 
 use super::report::{Excerpt, Problem};
-use super::{Purpose, number};
+use super::{INVALID_TEXT, Purpose, number};
 
 const NAME_COLUMNS: &str = "export the names as sequence, and the highest ids that may be in use \
     as at_least; docs/reference/file-formats.md lists the other accepted tables";
@@ -109,9 +109,9 @@ pub(super) enum Column {
     Unnamed,
 }
 
-/// Reduces a column name to its letters and digits, in lower case.
+/// Reduces a column name to its letters and digits, in lower case. Invalid text may be a letter.
 pub(super) fn normalize(name: &str) -> String {
-    let kept = name.chars().filter(|character| character.is_alphanumeric());
+    let kept = (name.chars()).filter(|it| it.is_alphanumeric() || *it == INVALID_TEXT);
     kept.flat_map(char::to_lowercase).collect()
 }
 

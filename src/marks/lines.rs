@@ -9,7 +9,7 @@ use csv::{Position, Reader, ReaderBuilder, StringRecord, Terminator};
 
 use super::number::{self, NumberError};
 use super::report::Problem;
-use super::{LINE_BYTES_MAX, entry, too_long};
+use super::{INVALID_TEXT, LINE_BYTES_MAX, entry, too_long};
 
 /// The separators that are detected, in order of precedence. A space stands for a run of spaces.
 pub(super) const SEPARATORS: [u8; 5] = *b"\t,;| ";
@@ -140,6 +140,7 @@ impl Splitter {
     /// Spaces separate cells only if `separator` is a space.
     pub(super) fn could_be_entry(&mut self, text: &str, separator: u8) -> bool {
         let is_number = |cell: &String| number::parse(cell) != Err(NumberError::Invalid);
+        let text = readable(text);
         let separators = SEPARATORS.into_iter().filter(|other| *other != b' ');
         separators.chain([separator]).any(|separator| {
             let mut lines = (text.lines()).filter(|line| line.contains(char::from(separator)));
@@ -150,6 +151,12 @@ impl Splitter {
             })
         })
     }
+}
+
+/// Replaces invalid text with spaces. It may be a no-break space that pads a cell or groups digits, so
+/// it must not make an entry look like a title.
+pub(super) fn readable(text: &str) -> String {
+    text.replace(INVALID_TEXT, " ")
 }
 
 /// Removes padding, SQL string quotes, and the formula `="..."` that keeps a cell as text.
@@ -241,7 +248,10 @@ pub(super) fn footer(line: &str) -> Option<Footer> {
     // A spreadsheet pads the line with separators.
     let line = trim(line).trim_end_matches([',', ';']);
     let words: Vec<&str> = line.split(' ').collect();
-    let is_word = |word: &str| word.chars().all(char::is_alphabetic);
+    let is_word = |word: &str| {
+        word.chars()
+            .all(|it| it.is_alphabetic() || it == INVALID_TEXT)
+    };
     let count = match words.as_slice() {
         // psql translates the word "rows".
         [count, word] if word.strip_suffix(')').is_some_and(is_word) => count.strip_prefix('(')?,

@@ -42,6 +42,9 @@ const LINES_MAX: usize = 4_000_000;
 /// Maximum size of a table row or a JSON object.
 const LINE_BYTES_MAX: usize = 64 * 1024;
 
+/// The character that stands for invalid text. It is harmless outside names and numbers.
+const INVALID_TEXT: char = char::REPLACEMENT_CHARACTER;
+
 /// The value of `at_least` for a sequence without a mark. A missing value is an error instead,
 /// because a failed export can cause it.
 pub(crate) const UNUSED: &str = "unused";

@@ -6,6 +6,7 @@ use std::mem::{Discriminant, discriminant};
 
 use highwater_common::sequence::SequenceName;
 
+use super::INVALID_TEXT;
 use super::counter::Unusable;
 
 /// Reading stops after this many invalid lines. An error also names this many unusable counters.
@@ -22,6 +23,16 @@ pub(crate) struct ListError {
     pub(crate) what: String,
     pub(crate) why: String,
     pub(crate) fix: String,
+}
+
+impl ListError {
+    /// Creates an error. If `why` quotes invalid text, the fix starts with the encoding.
+    fn new(what: String, why: String, mut fix: String) -> Self {
+        if why.contains(INVALID_TEXT) {
+            fix = format!("save the file as UTF-8; if the error remains, {fix}");
+        }
+        Self { what, why, fix }
+    }
 }
 
 /// The reason why a line is invalid, and the fix.
@@ -224,7 +235,7 @@ impl Report {
                 errors => format!(" ({errors} invalid lines)"),
             };
             let what = format!("{file}:{line}: invalid list of {subject}{more}");
-            return Err(ListError { what, why, fix });
+            return Err(ListError::new(what, why, fix));
         }
         if let Some(line) = self.unusable.values().map(|group| group.line).min() {
             let mut reasons = Vec::new();
@@ -240,7 +251,7 @@ impl Report {
             let what = format!("{file}:{line}: some counters cannot be imported");
             let why = reasons.join("; ");
             let fix = fixes.join("; ");
-            return Err(ListError { what, why, fix });
+            return Err(ListError::new(what, why, fix));
         }
         let mut lines: Vec<String> = (self.warnings.iter())
             .map(|(line, warning)| format!("{file}:{line}: warning: {warning}"))

@@ -189,7 +189,8 @@ impl Table<'_, '_> {
                     .is_some_and(|value| number::parse(value).is_ok())
         };
         self.splitter.could_be_entry(text, self.layout.separator)
-            || (self.list.purpose == Purpose::Floors && self.pair(text).is_some_and(is_floor))
+            || (self.list.purpose == Purpose::Floors
+                && self.pair(&lines::readable(text)).is_some_and(is_floor))
     }
 
     /// Returns whether stray quotes, such as ditto marks, have joined several rows into one record.

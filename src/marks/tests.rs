@@ -103,6 +103,36 @@ fn every_combination_of_separator_quoting_line_end_and_decoration_equals_the_cle
 }
 
 #[test]
+fn invalid_text_is_rejected_only_in_a_name_or_a_number() {
+    for text in [
+        "# r?vis?\nsequence,at_least\nphotos,1234567\nalbums,41\n",
+        "Comptes arr?t?s\nsequence,at_least\nphotos,1234567\nalbums,41\n",
+        "sequence,at_least,libell?\nphotos,1234567,?t?\nalbums,41,\n",
+        "sequence|at_least\nphotos|1234567\nalbums|41\n(2 ??dky)\n",
+        r#"[{"sequence":"photos","at_least":1234567,"note":"?"},{"sequence":"albums","at_least":41}]"#,
+    ] {
+        let text = text.replace('?', "\u{fffd}");
+        assert_eq!(entries(Purpose::Marks, &text), BOTH, "{text}");
+        assert_eq!(entries(Purpose::Floors, &text), BOTH, "{text}");
+    }
+    for text in [
+        "sequence,at_least\ncaf?,1\n",
+        "sequence,at_least\nphotos?,1\n",
+        "sequence;at_least\nphotos;1?234\n",
+        "sequence?,at_least\nphotos,1\n",
+        "photos;1?234\nsequence;at_least\nalbums;41\n",
+        "photos?;1234\nsequence;at_least\nalbums;41\n",
+        r#"{"sequence":"photos","at_least":"1?234"}"#,
+    ] {
+        let text = text.replace('?', "\u{fffd}");
+        for purpose in [Purpose::Marks, Purpose::Floors] {
+            let error = entries(purpose, &text);
+            assert!(error.contains("save the file as UTF-8"), "{text}: {error}");
+        }
+    }
+}
+
+#[test]
 fn numbers_are_read_exactly_or_rejected() {
     use number::NumberError::{DigitsDropped, Invalid, Negative, TooLarge};
     use number::Reading::{Exact, Larger};

@@ -21,7 +21,7 @@ fn transcript(directory: &Path, command: &str) -> String {
 }
 
 /// Saves `content` as the file `h` and runs `command`.
-fn with_history(content: impl AsRef<[u8]>, command: &str) -> String {
+fn with_file(content: impl AsRef<[u8]>, command: &str) -> String {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("h"), content).unwrap();
     transcript(directory.path(), command)
@@ -30,7 +30,7 @@ fn with_history(content: impl AsRef<[u8]>, command: &str) -> String {
 #[test]
 fn history_gives_the_same_report_in_every_encoding_and_line_ending() {
     for command in ["highwater verify h", "highwater verify - < h"] {
-        let expected = with_history(LINES.join("\n"), command);
+        let expected = with_file(LINES.join("\n"), command);
         assert!(expected.starts_with("violated\n"), "{expected}");
 
         let windows = format!("\u{feff}{}\r\n\r\n", LINES.join(" \r\n"));
@@ -40,7 +40,7 @@ fn history_gives_the_same_report_in_every_encoding_and_line_ending() {
             units().flat_map(u16::to_le_bytes).collect(),
             units().flat_map(u16::to_be_bytes).collect(),
         ] {
-            assert_eq!(with_history(content, command), expected);
+            assert_eq!(with_file(content, command), expected);
         }
     }
 }
@@ -49,7 +49,7 @@ fn history_gives_the_same_report_in_every_encoding_and_line_ending() {
 fn witness_line_numbers_count_blank_lines() {
     let [first, second] = LINES;
 
-    let output = with_history(format!("\n{first}\n\n\n{second}\n"), "highwater verify h");
+    let output = with_file(format!("\n{first}\n\n\n{second}\n"), "highwater verify h");
 
     assert!(
         output.contains(&format!("h:2 {first}\n  h:5 {second}\n")),
@@ -88,11 +88,25 @@ fn invalid_history_is_rejected_with_its_cause() {
         ),
         (b"\x1f\x8b\x08\x00".to_vec(), "gzip"),
     ] {
-        let output = with_history(content, "highwater verify h");
+        let output = with_file(content, "highwater verify h");
 
         assert!(output.contains(cause), "{cause}: {output}");
         assert!(output.ends_with("exit 2\n"), "{output}");
     }
+}
+
+#[test]
+fn config_with_a_stray_byte_is_rejected_until_it_is_saved_as_utf8() {
+    let setting = "data_dir = \"données\"\n".as_bytes();
+    let command = "highwater config --config h";
+
+    let rejected = with_file([setting, b"# r\xe9vis\xe9\n"].concat(), command);
+    let accepted = with_file([setting, "# révisé\n".as_bytes()].concat(), command);
+
+    let cause = "line 2 is not valid UTF-8; save the file as UTF-8";
+    assert!(rejected.contains(cause), "{rejected}");
+    assert!(!rejected.ends_with("exit 0\n"), "{rejected}");
+    assert!(accepted.contains("données"), "{accepted}");
 }
 
 #[test]

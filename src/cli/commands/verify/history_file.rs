@@ -1,11 +1,10 @@
-//! Opens history files in the encoding they were saved in, and explains why a file is not a history.
+//! Opens history files, and explains why a file is not a history.
 
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
-use encoding_rs::UTF_8;
-use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
+use encoding_rs::Encoding;
 use highwater_history::{CheckError, LineError, ReadError, Source};
 use serde_json::error::Category;
 
@@ -15,13 +14,14 @@ use crate::cli::input;
 
 /// The number of leading bytes that identify the format of a file.
 const SIGNATURE_BYTES: u64 = 16;
-const FORMAT_HINT: &str = "write one JSON object per line, as shown in highwater verify --help";
+const FORMAT_HINT: &str =
+    "write one JSON object per line in UTF-8, as shown in highwater verify --help";
 
 /// Returns the source for a file, or for standard input if the path is `-`.
 pub(super) fn source(path: &Path) -> Result<Source, CliError> {
     let name = input::display_name(path);
     if path == Path::new("-") {
-        return Ok(Source::stream(name, DecodeReaderBytes::new(io::stdin())));
+        return Ok(Source::stream(name, input::decode_stream(io::stdin())));
     }
     // A pipe can be read only once.
     if !path.is_file() {
@@ -34,22 +34,21 @@ pub(super) fn source(path: &Path) -> Result<Source, CliError> {
     if let Some(format) = input::binary_format(&start) {
         return Err(invalid(not_a_history(&name).because(format)));
     }
-    match input::sniff(&start) {
-        Some((encoding, _)) if encoding != UTF_8 => {
-            let decoder = DecodeReaderBytesBuilder::new()
-                .encoding(Some(encoding))
-                .build(io::Cursor::new(start).chain(file));
-            Ok(Source::stream(name, decoder))
-        }
-        _ if start.trim_ascii_start().starts_with(b"[") => Err(invalid(
+    // The checker would copy a stream, so it reads a file that needs no decoding itself.
+    if Encoding::for_bom(&start).is_some() {
+        let bytes = io::Cursor::new(start).chain(file);
+        return Ok(Source::stream(name, input::decode_stream(bytes)));
+    }
+    if start.trim_ascii_start().starts_with(b"[") {
+        return Err(invalid(
             not_a_history(&name)
                 .because("it is a JSON array")
                 .hint(format_args!(
                     "convert it to one object per line: jq -c '.[]' {name}"
                 )),
-        )),
-        _ => Ok(Source::file(path)),
+        ));
     }
+    Ok(Source::file(path))
 }
 
 fn read_start(path: &Path) -> io::Result<(Vec<u8>, File)> {

@@ -7,6 +7,7 @@ use highwater_common::sequence::SequenceName;
 use highwater_server::offline::GrantLine;
 
 use crate::cli::commands::restore::floors::{Floors, GrantLogRow, Kind};
+use crate::cli::input::decode_stream;
 use crate::cli::output::Output;
 
 /// The start of every record. It cannot occur in a JSON string, where quotes are escaped.
@@ -76,7 +77,7 @@ impl GrantLog {
     }
 
     pub(in crate::cli::commands::restore) fn read(input: impl Read) -> io::Result<Self> {
-        let mut input = BufReader::new(input);
+        let mut input = BufReader::new(decode_stream(input));
         let mut line = Vec::new();
         let mut summary = Self::default();
         while input

@@ -12,7 +12,7 @@ pub(super) use self::grant_log::GrantLog;
 use super::floors::{Floors, Kind, marks};
 use super::source::{Part, read_parts};
 use crate::cli::error::CliError;
-use crate::cli::input::{HEAD_BYTES, Input, display_name, sniff};
+use crate::cli::input::{HEAD_BYTES, Input, decode, display_name};
 use crate::cli::mark_files::read_floors;
 use crate::cli::output::Output;
 use crate::marks::dump;
@@ -78,9 +78,9 @@ pub(super) fn read_head(input: impl Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-/// Returns whether a file that starts with `head` is a grant log in the encoding that nodes write.
+/// Returns whether a file that starts with `head` is a grant log.
 pub(super) fn is_grant_log(head: &[u8]) -> bool {
-    sniff(head).is_none() && detect(&String::from_utf8_lossy(head)) == Kind::GrantLog
+    detect(&decode(head)) == Kind::GrantLog
 }
 
 /// Returns the kind of a file that starts with `head`.
