@@ -727,11 +727,11 @@ plain_definition() {
 }
 
 # Without a strict SQL mode, an insert that omits a plain integer column stores 0.
-warn_of_zero_ids() {
+require_strict_mode() {
     local mode
     mode=$(sql "$1" "SELECT @@GLOBAL.sql_mode //")
     [[ $mode == *STRICT_* ]] ||
-        warn "${shards[$1]} has no strict sql_mode, so without AUTO_INCREMENT, an insert that omits the id stores the id 0 instead of failing: add STRICT_TRANS_TABLES to the server's sql_mode"
+        fail "${shards[$1]} has no strict sql_mode, so without AUTO_INCREMENT, an insert that omits the id would store the id 0 instead of failing: keep the triggers, or add STRICT_TRANS_TABLES to the server's sql_mode, reconnect the writers, and run retire again"
 }
 
 step_retire() {
@@ -741,13 +741,13 @@ step_retire() {
     for i in "${!shards[@]}"; do
         # An earlier run with --triggers-only has left the column and no trigger.
         [[ -n $triggers_only && ${extent_first[i]} == 0 ]] || require_rejection "$i"
+        [[ -z ${key[i]} ]] || require_strict_mode "$i"
     done
     require_mark "${stored[@]}"
 
     for suffix in probe generated_id explicit_id require_id; do drops+="DROP TRIGGER IF EXISTS $(trigger "$suffix") // "; done
     for i in "${!shards[@]}"; do
         if [[ -n ${key[i]} ]]; then
-            warn_of_zero_ids "$i"
             alter="ALTER TABLE $table_name MODIFY $(plain_definition "$i")"
             if [[ -n $triggers_only ]]; then
                 echo "${shards[i]}: still needs $alter"

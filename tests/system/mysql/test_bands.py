@@ -818,19 +818,26 @@ class Setups(Shards):
         self.shards[0].run("SET foreign_key_checks = 0", printed.splitlines()[0].split("still needs ")[1])
         self.assert_generates_nothing(0, "doesn't have a default value")
 
-    def test_retire_warns_only_of_a_server_that_would_store_the_id_0(self):
+    def test_retire_changes_no_shard_until_every_server_is_strict(self):
         lax = self.shards[1]
         lax.run("SET GLOBAL sql_mode = ''")
         self.addCleanup(lax.run, "SET GLOBAL sql_mode = DEFAULT")
         self.follow(BEGIN, REJECT, FINISH)
+        triggers = [shard.run("SHOW TRIGGERS") for shard in self.shards]
 
-        for command in (f"{RETIRE[0]} --dry-run", RETIRE[0]):
-            ((shard, mode),) = re.findall(r"warning: (\S+) .*the id 0.*add (\w+)", self.shell(command))
+        for option in ("", "--dry-run", "--triggers-only"):
+            error = self.shell(f"{RETIRE[0]} {option}", succeeds=False)
+            ((shard, mode),) = re.findall(r"(\S+) has no strict sql_mode.*add (\w+)", error)
             self.assertEqual(shard, "shard2/blog")
 
-        self.assertEqual(lax.run(GENERATE[0], "SELECT id FROM comments"), [0])
+        self.assertEqual([shard.run("SHOW TRIGGERS") for shard in self.shards], triggers)
         lax.run(f"SET GLOBAL sql_mode = '{mode}'")
+        self.follow(RETIRE)
         self.assert_generates_nothing(1, "doesn't have a default value")
+
+        # A repeated run has no column left to change.
+        lax.run("SET GLOBAL sql_mode = ''")
+        self.follow(RETIRE)
 
     def test_loop_over_tables_stops_at_a_failure_and_can_run_again(self):
         (loop,) = examples("Many tables")
