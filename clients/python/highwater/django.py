@@ -10,7 +10,7 @@ therefore need no cluster.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from os import PathLike
 from typing import TYPE_CHECKING, Any
 
@@ -18,13 +18,14 @@ from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
-from django.db import DatabaseError, IntegrityError, models, transaction
+from django.db import DatabaseError, IntegrityError, connections, models, router, transaction
 from django.db.models.signals import class_prepared, pre_save
 from django.dispatch import receiver
 from django.utils.asyncio import async_unsafe
 from django.utils.hashable import make_hashable
 
 from . import NAME, Client
+from ._first_use import take_id
 
 __all__ = ["IdField", "get_client"]
 
@@ -49,6 +50,8 @@ _TYPES: dict[str, tuple[tuple[type, ...], str]] = {
 }
 # Holds at most one client. `setdefault` needs no lock, which a fork could copy while it is held.
 _shared: dict[str, Client] = {}
+# The attribute of an instance's `_state` that names the database of its current save.
+_DATABASE = "highwater-database"
 
 
 def get_client() -> Client:
@@ -197,8 +200,7 @@ class IdField(_BigIntegerField):
         key = [field.attname for field in query.unique_fields]
         updated = {}
         try:
-            # A failed query aborts the transaction in PostgreSQL. SQLite allows no savepoint during the INSERT.
-            with transaction.atomic(connection.alias) if connection.vendor == "postgresql" else nullcontext():
+            with _savepoint(connection):
                 for id in rows.filter(**{f"{self.name}__in": list(unstored)}).values_list(self.name, flat=True):
                     unstored.pop(id, None)
                 if key and unstored:
@@ -219,9 +221,31 @@ class IdField(_BigIntegerField):
 
     @async_unsafe("You cannot save a model from an async context: use asave(), acreate() or sync_to_async.")
     def _next_id(self, instance: models.Model) -> int:
-        value = get_client().sequence(self.sequence).next_id()
+        handle = get_client().sequence(self.sequence)
+        value = take_id(
+            handle,
+            handle.next_id,
+            show=lambda client, deadline: client.show(self.sequence, deadline),
+            read_highest=lambda: (self.model._meta.db_table, self._read_highest(instance)),
+        )
         setattr(instance._state, self._marker, value)
         return value
+
+    def _read_highest(self, instance: models.Model) -> object:
+        """Returns the highest stored id in the instance's database, or None if there is none or it cannot be read."""
+        try:
+            # `bulk_create` does not pass its database to a field, so the router's choice stands in for it.
+            alias = vars(instance._state).get(_DATABASE) or router.db_for_write(self.model, instance=instance)
+            with _savepoint(connections[alias]):
+                return models.QuerySet(self.model, using=alias).aggregate(highest=models.Max(self.name))["highest"]
+        except Exception:
+            # The role may insert but not read. A router or a test case may also reject a database with any error.
+            return None
+
+
+def _savepoint(connection: Any) -> AbstractContextManager[None]:
+    """Keeps a failed query from aborting the transaction in PostgreSQL. SQLite allows no savepoint during an INSERT."""
+    return transaction.atomic(connection.alias) if connection.vendor == "postgresql" else nullcontext()
 
 
 def _denies_access(error: DatabaseError) -> bool:
@@ -238,6 +262,7 @@ def _connect_subclass(sender: type[models.Model], **_: Any) -> None:
 
 
 def _prepare_save(instance: models.Model, raw: bool, using: str, update_fields: object, **_: Any) -> None:
+    vars(instance._state)[_DATABASE] = using
     if update_fields:
         _keep_update(instance)
     if raw:

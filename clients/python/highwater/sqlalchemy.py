@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import re
 from contextlib import nullcontext
+from inspect import iscoroutinefunction
 from typing import Any, Callable, Union
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -19,7 +20,8 @@ from sqlalchemy.exc import DBAPIError, InvalidRequestError, StatementError
 from sqlalchemy.sql import operators, visitors
 from sqlalchemy.util import await_only
 
-from . import Sequence, aio
+from . import Sequence, SequenceInfo, aio
+from ._first_use import take_id
 
 __all__ = ["id_default"]
 
@@ -44,21 +46,66 @@ def id_default(sequence: _Sequence | Callable[[], _Sequence]) -> Callable[[Defau
         handle = _checked(sequence()) if callable(sequence) else sequence
         if _would_share_id(context, handle.name):
             raise _shared_id_error(handle.name)
-        if not context.dialect.is_async:
-            if isinstance(handle, aio.Sequence):
-                raise InvalidRequestError(
-                    f"sequence {handle.name} is from highwater.aio, but the engine is not async: "
-                    "use a sequence from highwater.Client, which works with every engine"
-                )
-            return handle.next_id()
-        buffered = handle.try_next_id()
-        if buffered is not None:
-            return buffered
-        # An async engine runs this function in a greenlet, which `await_only` suspends while the event loop runs.
-        return await_only(handle.next_id() if isinstance(handle, aio.Sequence) else asyncio.to_thread(handle.next_id))
+        if isinstance(handle, aio.Sequence) and not context.dialect.is_async:
+            raise InvalidRequestError(
+                f"sequence {handle.name} is from highwater.aio, but the engine is not async: "
+                "use a sequence from highwater.Client, which works with every engine"
+            )
+        return take_id(
+            handle,
+            lambda: _next_id(context, handle),
+            show=lambda client, deadline: _show(context, client, handle.name, deadline),
+            read_highest=lambda: _read_highest(context),
+        )
 
     _defaults.add(next_id)
     return next_id
+
+
+def _next_id(context: Any, handle: _Sequence) -> int:
+    buffered = handle.try_next_id() if context.dialect.is_async else None
+    if buffered is not None:
+        return buffered
+    value: int = _call(context, handle.next_id)
+    return value
+
+
+def _show(context: Any, client: Any, name: str, deadline: float) -> SequenceInfo:
+    info: SequenceInfo = _call(context, client.show, name, deadline)
+    return info
+
+
+def _call(context: Any, method: Callable[..., Any], *arguments: object) -> Any:
+    """Calls a method of a blocking or asyncio client, without blocking the event loop of an async engine."""
+    if not context.dialect.is_async:
+        return method(*arguments)
+    # An async engine runs this function in a greenlet, which `await_only` suspends while the event loop runs.
+    return await_only(method(*arguments) if iscoroutinefunction(method) else asyncio.to_thread(method, *arguments))
+
+
+def _read_highest(context: Any) -> tuple[str, object]:
+    """Returns the name of the current column's table, and its highest id, or None if that cannot be read."""
+    column = _current_column(context)
+    if column is None:
+        return "", None
+    connection = context.root_connection
+    # The column's own type may convert its values.
+    query = sa.select(sa.func.max(column, type_=sa.BigInteger))
+    options = {"schema_translate_map": context.execution_options.get("schema_translate_map")}
+    needs_savepoint = context.dialect.name == "postgresql" and not _autocommits(connection.connection.dbapi_connection)
+    try:
+        with connection.begin_nested() if needs_savepoint else nullcontext():
+            return column.table.fullname, connection.scalar(query, execution_options=options)
+    except DBAPIError as error:
+        if error.connection_invalidated:
+            raise
+        return column.table.fullname, None  # the role may insert but not read
+
+
+def _current_column(context: Any) -> Any:
+    """Returns the column whose default is being called, or None if the default is not part of a statement."""
+    column = getattr(context, "current_column", None)
+    return getattr(column, "original", column)  # later rows of a multi-row VALUES have a placeholder column
 
 
 @sa.event.listens_for(sa.Column, "after_parent_attach")
@@ -83,10 +130,9 @@ def _shared_id_error(name: str) -> InvalidRequestError:
 def _would_share_id(context: Any, name: str) -> bool:
     """Whether the current parameters would write several rows. SQLAlchemy calls a default only once for all of them."""
     compiled = context.compiled
-    column = getattr(context, "current_column", None)
+    column = _current_column(context)
     if compiled is None or column is None:
         return False
-    column = getattr(column, "original", column)  # later rows of a multi-row VALUES have a placeholder column
     cache = _row_query_cache.setdefault(compiled, {})
     if column not in cache:
         cache[column] = _row_queries(context, column)

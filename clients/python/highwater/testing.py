@@ -80,6 +80,7 @@ class FakeCluster:
             connection["reserve"] = 0  # overrides HIGHWATER_RESERVE
         client = client_type(**{**options, **connection})
         client._transport = _FakeTransport(self, client._scheduler)
+        client._is_fake = True
         return client
 
 

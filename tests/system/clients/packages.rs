@@ -19,6 +19,7 @@ macro_rules! python_tests {
 
 python_tests! {
     python_clients_and_fakes_return_the_same_results: "test_parity",
+    orm_does_not_start_a_sequence_below_stored_ids: "test_first_use",
     node_client_tests_pass_with_nodes: "test_node_client.WithNodes",
     node_client_tests_pass_without_nodes: "test_node_client.WithoutNodes",
 

@@ -1,0 +1,180 @@
+"""The first use of a sequence by `IdField` and `id_default`, with a real node and PostgreSQL."""
+
+import asyncio
+import itertools
+import re
+import shlex
+from unittest import mock
+
+import django
+import highwater
+import highwater.aio
+import sqlalchemy as sa
+from django import conf, test
+from django.db import connections, models, transaction
+from highwater.django import IdField
+from highwater.sqlalchemy import id_default
+from highwater.testing import FakeCluster
+from nodes import PATIENCE, Case, Node
+from orm_support import class_scope
+from postgres import Postgres
+from sqlalchemy.ext.asyncio import create_async_engine
+
+STORED = 1000
+names = (f"photos_{number}" for number in itertools.count())
+
+
+class Servers(Case):
+    """Starts the servers of all cases."""
+
+
+def setUpModule():
+    scope = class_scope(Servers)
+    Servers.node = Node(scope)
+    Servers.postgres = Postgres(scope)
+    Servers.postgres.run("CREATE ROLE writer LOGIN")
+    server = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "HOST": Servers.postgres.host, "PORT": 5432}
+    roles = {role: {**server, "USER": role} for role in ("postgres", "writer")}
+    conf.settings.configure(DATABASES={"default": {}, **roles})
+    django.setup()
+    scope.addCleanup(connections.close_all)
+    # On a busy machine, the check would be skipped.
+    scope.enterContext(mock.patch("highwater._first_use._SHOW_TIMEOUT", PATIENCE))
+
+
+def tearDownModule():
+    Servers.doClassCleanups()
+
+
+class Cases:
+    """A subclass has `insert`, which stores a row without an id as a database role, and returns the row's id."""
+
+    def setUp(self):
+        self.name = next(names)
+        self.node = Servers.node
+        self.ids = self.node.client(self.node.admin_token)
+        self.addCleanup(self.ids.close)
+        self.sql(f"CREATE TABLE {self.name} (id bigint PRIMARY KEY); GRANT INSERT ON {self.name} TO writer")
+        self.sql(f"INSERT INTO {self.name} VALUES ({STORED})")
+
+    def sql(self, statement):
+        return Servers.postgres.run(statement)
+
+    def create(self, *options):
+        self.node.cli("sequence", "create", self.name, *options)
+
+    def rejection(self):
+        """Returns the client's error for an insert that must fail."""
+        with self.assertRaises((highwater.HighwaterError, sa.exc.StatementError)) as caught:
+            self.insert()
+        return str(getattr(caught.exception, "orig", caught.exception))
+
+    def test_empty_table_starts_at_1(self):
+        self.sql(f"DELETE FROM {self.name}")
+        self.create()
+        self.assertEqual(self.insert(), 1)
+
+    def test_start_above_the_stored_ids_works(self):
+        self.create("--start", STORED + 1)
+        self.assertEqual(self.insert(), STORED + 1)
+
+    def test_used_sequence_may_stay_below_imported_rows(self):
+        self.create()
+        self.node.cli("next", self.name)
+        self.assertEqual(self.insert(), 2)
+
+    def test_time_based_sequence_works(self):
+        self.create("--time", "js")
+        self.assertGreater(self.insert(), STORED)
+
+    def test_role_that_cannot_read_the_table_inserts(self):
+        self.create()
+        self.assertEqual(self.insert("writer"), 1)
+
+    def test_fake_cluster_ignores_fixtures(self):
+        self.ids = FakeCluster().client(deadline=PATIENCE)
+        self.addCleanup(self.ids.close)
+        self.ids.create_sequence(self.name)
+        self.assertEqual(self.insert(), 1)
+
+    def test_unused_sequence_is_rejected_until_the_suggested_advance(self):
+        self.create("--start", STORED)
+
+        errors = {self.rejection(), self.rejection()}
+
+        (error,) = errors
+        self.assertIn(f"would start at {STORED}, but {self.name} has ids up to {STORED}", error)
+        self.node.cli(*shlex.split(re.search("`highwater (.*)`", error)[1].replace("ID", str(STORED))))
+        self.assertEqual(self.insert(), STORED + 1)
+
+    def test_advance_to_the_start_keeps_the_sequence_below_imported_rows(self):
+        self.create()
+
+        command, start = re.search(r"`highwater (.*)`.* or with (\d+)", self.rejection()).groups()
+
+        self.node.cli(*shlex.split(command.replace("ID", start)))
+        self.assertEqual(self.insert(), 2)
+
+    def test_sequence_that_is_created_after_a_failed_insert_is_checked(self):
+        self.assertNotIn("would start", self.rejection())
+        self.create()
+        self.assertIn("would start at 1", self.rejection())
+
+
+class DjangoSave(Cases, Case):
+    def setUp(self):
+        super().setUp()
+        meta = type("Meta", (), {"app_label": "shop", "db_table": self.name})
+        fields = {"id": IdField(self.name, primary_key=True), "Meta": meta, "__module__": __name__}
+        self.model = type(self.name, (models.Model,), fields)
+
+    def insert(self, role="postgres"):
+        with test.override_settings(HIGHWATER={"CLIENT": self.ids}), transaction.atomic(role):
+            return self.store(role).id
+
+    def store(self, alias):
+        return self.model.objects.using(alias).create()
+
+
+class DjangoBulkCreate(DjangoSave):
+    def store(self, alias):
+        router = type("Router", (), {"db_for_write": lambda *_, **__: alias})()
+        with test.override_settings(DATABASE_ROUTERS=[router]):
+            return self.model.objects.bulk_create([self.model()])[0]
+
+    def test_explicit_database_works_if_the_router_has_none(self):
+        self.create("--start", STORED + 1)
+        with test.override_settings(HIGHWATER={"CLIENT": self.ids}):
+            (row,) = self.model.objects.using("postgres").bulk_create([self.model()])
+        self.assertEqual(row.id, STORED + 1)
+
+
+class SqlAlchemy(Cases, Case):
+    def statement(self, client):
+        key = sa.Column("id", sa.BigInteger, primary_key=True, default=id_default(client.sequence(self.name)))
+        return sa.Table(self.name, sa.MetaData(), key).insert()
+
+    def url(self, driver, role):
+        return f"postgresql+{driver}://{role}@/postgres?host={Servers.postgres.host}&port=5432"
+
+    def insert(self, role="postgres"):
+        with sa.create_engine(self.url("psycopg", role), poolclass=sa.NullPool).begin() as connection:
+            return connection.execute(self.statement(self.ids)).inserted_primary_key[0]
+
+
+class AsyncEngine(SqlAlchemy):
+    def insert(self, role="postgres"):
+        return asyncio.run(self.insert_with(self.ids, role))
+
+    async def insert_with(self, client, role):
+        async with create_async_engine(self.url("asyncpg", role), poolclass=sa.NullPool).begin() as connection:
+            return (await connection.execute(self.statement(client))).inserted_primary_key[0]
+
+    def test_asyncio_client_is_checked_too(self):
+        async def insert():
+            async with highwater.aio.Client([self.node.url], token_file=self.node.admin_token, deadline=PATIENCE) as client:
+                await self.insert_with(client, "postgres")
+
+        self.create()
+        with self.assertRaisesRegex(sa.exc.StatementError, "would start at 1"):
+            asyncio.run(insert())
