@@ -262,7 +262,7 @@ async fn retired_sequence_gets_a_higher_max_value_only_with_a_margin() {
         "sequence advance p 1000",
     ];
     let mut drill = Drill::with_backup_after(&full).await;
-    drill.restore(&["--advance-suggested"]).await;
+    drill.restore(&["--advance-suggested", "--yes"]).await;
     drill.run("sequence retire p");
 
     let rejected = drill.try_run("sequence create p --max-value 2000");
@@ -280,7 +280,7 @@ async fn retired_sequence_gets_a_higher_max_value_only_with_a_margin() {
 #[tokio::test(flavor = "multi_thread")]
 async fn widening_after_a_suggested_advance_skips_a_percentage_of_the_new_range() {
     let mut drill = Drill::with_backup_after(&["sequence create tickets --max-value 1000"]).await;
-    drill.restore(&["--advance-suggested"]).await;
+    drill.restore(&["--advance-suggested", "--yes"]).await;
 
     for _ in 0..2 {
         drill.run("sequence alter tickets --max-value 1000100");
@@ -471,7 +471,7 @@ async fn suggested_advance_skips_a_share_of_each_sequence() {
     ])
     .await;
 
-    let output = drill.restore(&["--advance-suggested"]).await;
+    let output = drill.restore(&["--advance-suggested", "--yes"]).await;
 
     assert!(
         output.err.contains("suggested advance of: even, full\n"),
@@ -502,25 +502,70 @@ async fn drill_with_low_estimates() -> Drill {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_without_a_terminal_names_low_estimates_and_succeeds() {
-    let mut drill = drill_with_low_estimates().await;
+async fn restore_without_a_terminal_accepts_low_estimates_only_with_yes() {
+    let drill = drill_with_low_estimates().await;
     let backup = drill.path("backup");
-    let data = drill.path("json");
-    let options = ["--advance-suggested", "--json"];
-    let file = backup.to_str().unwrap();
-    let target = data.to_str().unwrap();
+    let floors = "--advance-suggested --floor orders=2100000000 --floor day:20261225=40000";
+    let both = &["day:20261225", "orders"][..];
 
-    let preview = highwater(&[&["restore", file, "--data-dir", target], &options[..]].concat());
-    let report = run_restore(&backup, &data, &options);
-    let text = drill.restore(&["--advance-suggested"]).await;
+    // Columns: the options, the exit code, and the sequences and prefixes with low estimates.
+    let cases = [
+        ("--advance-by 1000", 0, &[][..], &[][..]),
+        ("--no-advance", 0, &[], &[]),
+        (&format!("{floors} --all-sequences-known"), 0, &[], &[]),
+        ("--advance-suggested --dry-run", 0, both, &["day:"]),
+        ("--advance-suggested --yes", 0, both, &["day:"]),
+        (&format!("{floors} --yes"), 0, &[], &["day:"]),
+        ("--advance-suggested", 2, both, &["day:"]),
+        (floors, 2, &[], &["day:"]),
+    ];
+    for (number, (options, exit, sequences, prefixes)) in cases.into_iter().enumerate() {
+        let data = drill.path(&format!("case{number}"));
+        let words: Vec<_> = options.split(' ').chain(["--json"]).collect();
 
-    for output in [preview, report] {
+        let output = run_restore(&backup, &data, &words);
+
+        assert_eq!(output.exit, exit, "{options}: {}", output.err);
+        assert_eq!(data.exists(), exit == 0 && !options.contains("--dry-run"));
         let json: Value = serde_json::from_str(&output.out).unwrap();
-        assert_eq!(json["low_estimates"], json!(["day:20261225", "orders"]));
-        assert_eq!(json["low_estimate_prefixes"], json!(["day:"]));
+        assert_eq!(json["low_estimates"], json!(sequences), "{options}");
+        assert_eq!(json["low_estimate_prefixes"], json!(prefixes), "{options}");
+        if exit != 0 {
+            let error: Value = serde_json::from_str(&output.err).unwrap();
+            assert_eq!(error["error"]["code"], "undecided");
+        }
     }
-    for line in ["advance of: day:20261225, orders\n", "under: day:*\n"] {
+    let text = run_restore(&backup, &drill.path("text"), &["--advance-suggested"]);
+    for line in [
+        "advance of: day:20261225, orders\n",
+        "under: day:*\n",
+        "docs/operate/backup.md#low-estimates\n",
+    ] {
         assert!(text.err.contains(line), "{}", text.err);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn suggested_advance_keeps_small_ids_of_a_wide_sequence_below_2_to_the_53() {
+    let mut drill = Drill::with_backup_after(&[
+        "sequence create tickets --column bigint",
+        "sequence advance tickets 500000",
+        "sequence create blocks --column bigint --increment 50",
+        "sequence create large --column bigint",
+        "sequence advance large 9007199254740992",
+    ])
+    .await;
+
+    let output = drill.restore(&["--advance-suggested"]).await;
+
+    assert_eq!(output.err, "");
+    assert_eq!(drill.next("tickets"), 900_719_925_924_101);
+    assert_eq!(drill.next("blocks"), 900_719_925_474_101);
+    assert!(drill.next("large") > 900_000_000_000_000_000);
+    drill.back_up();
+    drill.restore(&["--advance-suggested"]).await;
+    for name in ["tickets", "blocks"] {
+        assert!(drill.next(name) < 1 << 53, "{name}");
     }
 }
 

@@ -203,7 +203,7 @@ async fn restore_advances_and_warns_about_a_time_based_sequence_only_if_it_is_ah
     let started_ms = now_ms();
 
     let preview = restore("preview", &["--json"]);
-    let suggested = restore("suggested", &["--advance-suggested", "--json"]);
+    let suggested = restore("suggested", &["--advance-suggested", "--yes", "--json"]);
     let unraised = restore("unraised", &["--no-advance"]);
     let too_far = restore("too-far", &["--advance-by", "1000000000000", "--json"]);
 
@@ -272,7 +272,11 @@ async fn restore_stores_its_time_and_no_redone_change_skips_years() {
     let guard = tempfile::tempdir().unwrap();
     let file = backup_with_sequence_ahead(guard.path()).await;
     let data_dir = guard.path().join("restored");
-    let restored = run_restore(&file, &data_dir, &["--advance-suggested", "--json"]);
+    let restored = run_restore(
+        &file,
+        &data_dir,
+        &["--advance-suggested", "--yes", "--json"],
+    );
     let _node = Node::start(&guard.path().join("restored.log"), serve_args(&data_dir));
     let url = wait_until_ready(&data_dir).await;
     let sequence = |command: &str, input: &str| {

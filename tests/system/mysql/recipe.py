@@ -103,7 +103,8 @@ class Shards(Case):
         """Replaces the cluster with its backup, and leaves the restore pending."""
         self.node.kill()
         data = self.directory() / "data"
-        cli("restore", self.home / "backup", "--data-dir", data, advance, "--old-cluster-is-stopped")
+        # The plan of the bands has few values, so its estimate is low. `begin` recovers it from the shards.
+        cli("restore", self.home / "backup", "--data-dir", data, advance, "--old-cluster-is-stopped", "--yes")
         self.node = Node(self, data=data)
 
     def lease(self):

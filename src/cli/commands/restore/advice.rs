@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName};
 use highwater_server::offline::AdvanceEstimator;
 use highwater_server::table::{Skip, Table as Sequences};
 use serde::Serialize;
@@ -36,6 +36,9 @@ pub(super) struct Advice {
     sequences: Vec<AdviceRow>,
     #[serde(skip)]
     has_time_based: bool,
+    /// Whether a counter's `max_value` is above 2^53.
+    #[serde(skip)]
+    has_wide_counter: bool,
 }
 
 /// A sequence as it would be restored, and its suggested advance.
@@ -86,6 +89,9 @@ impl Advice {
             suggested_advance: estimator.common_advance(&backup.table),
             sequences,
             has_time_based: (backup.table.iter()).any(|(_, sequence)| sequence.time.is_some()),
+            has_wide_counter: backup.table.iter().any(|(_, sequence)| {
+                sequence.time.is_none() && sequence.settings.max_value() > NUMBER_SAFE_MAX
+            }),
         }
     }
 
@@ -131,11 +137,16 @@ impl Advice {
         } else {
             ""
         };
+        let wide = if self.has_wide_counter {
+            "\nA counter skips less than that percentage if a sufficient advance keeps its ids below 2^53."
+        } else {
+            ""
+        };
         format!(
             "backup of cluster {cluster}, epoch {epoch}, up to log entry {index}, {taken}\n\n\
              {table}{more}\n\
              Ids granted after that entry are not in the backup. --advance-suggested applies the last column.\n\
-             It is an estimate: {percent}% of each counter's remaining ids, {rates}.{time_based}",
+             It is an estimate: {percent}% of each counter's remaining ids, {rates}.{wide}{time_based}",
             percent = Skip::PERCENT,
             more = more(self.sequences.len()),
         )

@@ -62,8 +62,9 @@ is too low, because workers hold ids that they have not stored yet.
 The backup also lacks the sequences created after it. The restored cluster
 advances every new sequence until you run highwater cluster finish-restore.
 
-A warning names each sequence and prefix whose estimate may be too low. On a
-terminal, the command then asks for confirmation.
+If an estimate may be too low, the command names the sequences and prefixes that
+need a floor. It then restores nothing, unless you confirm on a terminal or pass
+--yes.
 
 --floors detects the kind of each source, and the highest value applies. A list
 with lines such as photos,5120000 is exact. Grant logs, Prometheus results in
@@ -74,7 +75,8 @@ several grant logs. For formats and limits, see docs/reference/file-formats.md.
 Exit codes:
   0  The backup was restored, or --dry-run printed the preview
   1  The backup is corrupt, truncated or from a later version
-  2  An option is missing, an advance or floor is invalid, or you declined
+  2  An option is missing, an advance or floor is invalid, or an estimate may be
+     too low and you did not accept it
   4  DIR is not empty";
 
 /// Maximum number of sequences in text output.
@@ -107,7 +109,7 @@ pub(in crate::cli) struct Args {
     /// Raise every sequence by this distance, even beyond its max_value
     #[arg(long, value_name = "N")]
     advance_by: Option<u64>,
-    /// Raise each sequence by its suggested advance: at least 10% of a counter's remaining ids
+    /// Raise each sequence by its suggested advance: normally 10% of a counter's remaining ids
     #[arg(long, conflicts_with = "advance_by")]
     advance_suggested: bool,
     /// Raise a sequence at least to this value, which must cover every leased id, even if the
@@ -131,7 +133,7 @@ pub(in crate::cli) struct Args {
     /// Show the backups, the next ids and the warnings, and restore nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask for confirmation if an estimate may be too low
+    /// Accept estimates that may be too low, at the risk of repeated ids
     #[arg(long)]
     yes: bool,
     /// Record the backup, the user and the advance in this audit log
@@ -162,11 +164,11 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
     // No advance is safe for every cluster, so there is no default.
     let is_decided = raise.by.is_some() || args.advance_suggested || !floors.is_empty();
     if !is_decided {
-        preview(backups, None, sources, output)?;
+        preview(backups, None, &sources, output)?;
         return Err(args.missing_advance());
     }
     if args.dry_run {
-        preview(backups, Some(raise), sources, output)?;
+        preview(backups, Some(raise), &sources, output)?;
         // Fail as the restore would if the options leave out a sequence.
         raise
             .apply(&backups.merged.table)
@@ -175,7 +177,7 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
     }
     // No advance protects against a cluster that is still granting.
     if !args.old_cluster_is_stopped {
-        preview(backups, Some(raise), sources, output)?;
+        preview(backups, Some(raise), &sources, output)?;
         return Err(CliError::Undecided {
             missing: MISSING_STOP.to_owned(),
         });
@@ -185,8 +187,8 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
         advertisable_address(&args.listen, API_LISTEN_DEFAULT)?,
         advertisable_address(&args.peer_listen, PEER_LISTEN_DEFAULT)?,
     );
-    if !args.yes && confirmation::has_terminal() {
-        confirm_estimates(backups, raise, output)?;
+    if !args.yes {
+        confirm_estimates(backups, raise, &sources, output)?;
     }
     // Open the audit log first, so that an unwritable log fails before anything is restored.
     let mut log = match &args.audit_log {
@@ -218,7 +220,7 @@ pub(super) fn describe(file: &Path, output: &Output) -> Result<Exit, CliError> {
 fn preview(
     backups: &Backups,
     raise: Option<&RaisePolicy>,
-    sources: Sources,
+    sources: &Sources,
     output: &Output,
 ) -> Result<(), CliError> {
     let raised = raise.and_then(|raise| raise.apply(&backups.merged.table).ok());
@@ -244,10 +246,11 @@ fn preview(
     Ok(())
 }
 
-/// Fails if an estimate may be too low and the user declines.
+/// Fails if an estimate may be too low, unless a user at a terminal accepts it.
 fn confirm_estimates(
     backups: &Backups,
     raise: &RaisePolicy,
+    sources: &Sources,
     output: &Output,
 ) -> Result<(), CliError> {
     let raised = raise.apply(&backups.merged.table);
@@ -255,13 +258,19 @@ fn confirm_estimates(
     if warnings.low_estimates.is_empty() {
         return Ok(());
     }
+    let declined = Diagnostic::new("nothing was restored")
+        .because("an estimate may be too low, so ids could repeat")
+        .hint("add the floors that the warnings name; see docs/operate/backup.md#low-estimates");
+    if !confirmation::has_terminal() {
+        preview(backups, Some(raise), sources, output)?;
+        return Err(CliError::Input {
+            code: "undecided",
+            diagnostic: declined,
+        });
+    }
     warnings.print_text(output);
-    confirmation::ask(
-        "without these floors, the restored cluster may grant ids twice",
-        Diagnostic::new("nothing was restored")
-            .hint("add the floors, or pass --yes to accept the estimates"),
-        output,
-    )
+    let effect = "without these floors, the restored cluster may grant ids twice";
+    confirmation::ask(effect, declined, output)
 }
 
 impl Args {
@@ -399,11 +408,11 @@ impl Sources {
 
 /// The output of a dry run, or of a restore that lacks a decision.
 #[derive(Debug, Serialize)]
-struct Preview {
+struct Preview<'a> {
     #[serde(flatten)]
     advice: Advice,
     #[serde(flatten)]
-    sources: Sources,
+    sources: &'a Sources,
     #[serde(flatten)]
     warnings: Option<Warnings>,
 }

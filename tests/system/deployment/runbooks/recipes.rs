@@ -74,13 +74,17 @@ fn stop_and_reset(site: &Site) {
     }
 }
 
-/// Follows a recipe that ends with a preview, restores as previewed, and starts the nodes.
-fn restore_as_previewed(site: &Site, heading: &str) {
+/// Follows a recipe that ends with a preview, and returns the command that restores as previewed.
+fn preview(site: &Site, heading: &str) -> String {
     let page = read_page(BACKUP);
     site.follow(page, heading);
     let preview = section(page, heading).pop().unwrap().command;
-    site.sh(&preview.replace("--dry-run", "--old-cluster-is-stopped"));
-    site.sh(&section(page, "## Restore")[4].command);
+    preview.replace("--dry-run", "--old-cluster-is-stopped")
+}
+
+fn restore_and_start(site: &Site, restore: &str) {
+    site.sh(restore);
+    site.sh(&section(read_page(BACKUP), "## Restore")[4].command);
     site.sh("~/production/cli wait --ready --members 3");
 }
 
@@ -117,7 +121,7 @@ fn object_storage_keeps_only_intact_backups_and_restores_a_lost_cluster() {
     let granted = next_id(&site, "later");
     site.on(&ALL, LOSE_DISK);
     stop_and_reset(&site);
-    restore_as_previewed(&site, "### Restore from object storage");
+    restore_and_start(&site, &preview(&site, "### Restore from object storage"));
 
     assert!(granted < next_id(&site, "later"));
 }
@@ -161,7 +165,11 @@ fn collected_grant_logs_protect_a_counter_that_outran_the_suggested_advance() {
         "cd /var/log/highwater-grants; mv grants grants.1; gzip grants.1; runuser -u highwater touch grants",
     );
     stop_and_reset(&site);
-    restore_as_previewed(&site, "## Collect the grant logs");
+    let restore = preview(&site, "## Collect the grant logs");
+    // The logs are only lower bounds, so the estimate of a small counter is still low.
+    let refused = site.sh(&format!("{restore} 2>&1 || echo \"exit $?\""));
+    assert!(refused.ends_with("#low-estimates\nexit 2\n"), "{refused}");
+    restore_and_start(&site, &format!("{restore} --yes"));
 
     assert!(granted < next_id(&site, "small"));
 }

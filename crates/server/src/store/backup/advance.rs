@@ -4,10 +4,15 @@
 //! The rules are those of "The suggested advance" and "Time-based sequences" in
 //! `docs/reference/recovery.md`.
 
-use highwater_common::sequence::{SequenceName, Settings, TimeLayout};
+use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, Settings, TimeLayout};
 
 use super::Backup;
+use super::estimates::demand;
 use crate::table::{Sequence, Skip, Table};
+
+/// The fewest ids that a counter skips if its advance is reduced to stay below 2^53. They last
+/// 11 days at 1,000,000 ids per second.
+const REDUCED_ADVANCE_IDS_MIN: u64 = 1_000_000_000_000;
 
 /// The source of suggested advances: the grant rates of the backups, and the time of the restore.
 #[derive(Debug, Clone, Copy)]
@@ -99,18 +104,22 @@ impl AdvanceEstimator<'_> {
         source.age_ms(self.now_ms).unwrap_or(0)
     }
 
-    /// Returns the larger of 10% of the counter's remaining ids and the estimate from its rate.
+    /// Returns the larger of 10% of the counter's remaining ids and the estimate from its rate, or
+    /// a smaller sufficient advance that keeps its ids below 2^53.
     fn counter_advance(&self, name: &SequenceName, sequence: &Sequence) -> u64 {
         let share_of_remaining = sequence.margin();
         let from_rate = self.rate_estimate(name);
-        let advance = share_of_remaining.max(from_rate);
+        let full = share_of_remaining.max(from_rate);
+        let reduced = advance_within_safe_numbers(sequence, from_rate);
+        let advance = reduced.map_or(full, |reduced| reduced.min(full));
         tracing::debug!(
             sequence = %name,
             mark = sequence.high,
             share_of_remaining,
             from_rate,
+            reduced,
             advance,
-            "suggesting the larger of two estimates for a counter"
+            "suggesting an advance for a counter"
         );
         advance
     }
@@ -187,6 +196,28 @@ impl AdvanceEstimator<'_> {
     }
 }
 
+/// Returns a sufficient advance after which the counter's next id is below 2^53, or `None` if there
+/// is none. JavaScript reads different ids above 2^53 as equal, and a mark can never be lowered.
+fn advance_within_safe_numbers(counter: &Sequence, from_rate: u64) -> Option<u64> {
+    let settings = &counter.settings;
+    let increment = settings.increment().get();
+    let before_start = settings.start().saturating_sub(1);
+    let position = counter.high.unwrap_or(0).max(before_start);
+    let room = NUMBER_SAFE_MAX.checked_sub(position)?;
+
+    // A counter with the default `max_value` skips this share.
+    let share_of_room = (room * Skip::PERCENT)
+        .div_ceil(100)
+        .next_multiple_of(increment);
+    // The share is small if the mark is close to 2^53, or if the increment is large.
+    let fewest = REDUCED_ADVANCE_IDS_MIN.saturating_mul(increment);
+    // An advance that does not exceed the demand is a low estimate.
+    let twice_demand = demand(settings, counter.high).saturating_mul(2);
+
+    let advance = share_of_room.max(fewest).max(twice_demand).max(from_rate);
+    (advance.saturating_add(increment) <= room).then_some(advance)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -244,6 +275,79 @@ mod tests {
         assert_eq!(suggested(3_600), [180_000, 99_900]);
         assert_eq!(at_age(3_600).common_advance(&rates.table), 180_000);
         assert_eq!(suggested(1), [99_900, 99_900]);
+    }
+
+    /// Returns the suggested advance of a counter whose mark rose by `growth` in the 100 s before
+    /// a backup that is 100 s old.
+    fn suggested_for(max_value: u64, increment: u64, high: u64, growth: u64) -> u64 {
+        let mut backup = backup();
+        backup.growth.by_name.insert(name("busy"), growth);
+        let counter = Sequence {
+            settings: Settings::new(1, increment, max_value, RangeCount::constant(100)).unwrap(),
+            high: Some(high),
+            ..backup.table.get(&name("busy")).unwrap()
+        };
+        let estimator = AdvanceEstimator {
+            backups: std::slice::from_ref(&backup),
+            now_ms: backup.taken_ms + 100_000,
+        };
+        estimator.suggested(&name("busy"), &counter)
+    }
+
+    const BIGINT: u64 = i64::MAX as u64;
+    const E12: u64 = 1_000_000_000_000;
+
+    #[test]
+    fn counter_skips_its_full_share_if_it_is_narrow_or_has_no_room_below_2_to_the_53() {
+        for (case, max_value, increment, high, growth) in [
+            ("integer", i32::MAX as u64, 1, 500_000, 0),
+            ("default", NUMBER_SAFE_MAX, 1, 500_000, 0),
+            ("default with blocks", NUMBER_SAFE_MAX, 50, 500_001, 0),
+            ("default, nearly full", NUMBER_SAFE_MAX, 1, 9_000 * E12, 0),
+            ("already above", BIGINT, 1, NUMBER_SAFE_MAX + 1, 0),
+            ("at the limit", BIGINT, 1, NUMBER_SAFE_MAX, 0),
+            ("close to the limit", BIGINT, 1, 8_900 * E12, 0),
+            ("large increment", BIGINT, 10_000, 1, 0),
+            ("largest increment", u64::MAX, u64::MAX / 2, 1, 0),
+            ("too busy", BIGINT, 1, 500_000, 1_000 * E12),
+        ] {
+            let settings = Settings::new(1, increment, max_value, RangeCount::ONE).unwrap();
+            let share = Skip::Percent.distance(&settings, Some(high));
+
+            let suggested = suggested_for(max_value, increment, high, growth);
+
+            assert_eq!(suggested, share, "{case}");
+        }
+    }
+
+    #[test]
+    fn wide_counter_stays_below_2_to_the_53_if_a_sufficient_advance_fits() {
+        for (case, increment, high, growth, advance) in [
+            ("10% of the room", 1, 500_000, 0, 900_719_925_424_100),
+            ("blocks", 50, 500_001, 0, 900_719_925_424_100),
+            ("the fewest ids", 1_024, 1, 0, 1_024 * E12),
+            ("after a restore", 50, 900 * E12, 0, 1_800 * E12),
+            ("twice the highest demand", 1, 8_500 * E12, 0, 200 * E12),
+            ("the rate", 1, 500_000, 500 * E12, 5_000 * E12),
+        ] {
+            for max_value in [BIGINT, u64::MAX] {
+                let suggested = suggested_for(max_value, increment, high, growth);
+
+                assert_eq!(suggested, advance, "{case}");
+            }
+        }
+    }
+
+    #[test]
+    fn higher_mark_never_gives_a_lower_result() {
+        for max_value in [NUMBER_SAFE_MAX, 10_000 * E12, 20_000 * E12, BIGINT] {
+            for increment in [1, 50] {
+                let marks = (0..=900).map(|step| step * 10 * E12);
+                let results = marks.map(|high| high + suggested_for(max_value, increment, high, 0));
+
+                assert!(results.is_sorted(), "{max_value} {increment}");
+            }
+        }
     }
 
     #[test]

@@ -185,7 +185,7 @@ fn sibling_demands<'a>(
 }
 
 /// Returns the distance that an estimate must exceed for a sequence with this mark.
-fn demand(settings: &Settings, high: Option<u64>) -> u64 {
+pub(super) fn demand(settings: &Settings, high: Option<u64>) -> u64 {
     let distance = |ids: u64| ids.saturating_mul(settings.increment().get());
 
     // Even a sequence that has been idle can grant this much at any moment.
