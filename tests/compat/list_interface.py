@@ -92,7 +92,7 @@ sequence alter c --max-value 9223372036854775807 --allow-string-ids
 sequence create day:20191231; sequence create day:20200101; sequence purge --prefix day: --before day:20200101 --dry-run
 sequence purge --prefix day: --before day:20200101; sequence purge --prefix day: --before day:20200101 --yes; lease day:20191231
 token create v --scope backup; token sequence-limit v; token sequence-limit v 5
-restore b --data-dir suggested --advance-suggested --floor unknown=5 --old-cluster-is-stopped
+restore b --data-dir suggested --advance-suggested --floor unknown=5 --old-cluster-is-stopped --yes
 restore b --data-dir known --advance-by 1 --all-sequences-known --old-cluster-is-stopped
 sequence create timed --time js; sequence show timed; lease timed; sequence time timed 256921234567890; sequence time p 1
 sequence create custom --time 1420070400000:22; sequence create tso --time tso; sequence create bad --time nonsense
@@ -100,17 +100,17 @@ sequence create converted; sequence alter converted --time snowflake --column bi
 sequence advance timed 8800000000000000; sequence retire timed; sequence import leaf.csv; sequence import dump.sql --skip c
 sequence create small:1 --max-value 9; lease small:1 5; sequence advance tso 9000000000000000000; backup timed; inspect timed
 restore timed --data-dir estimated --advance-suggested --yes --old-cluster-is-stopped
-restore b --data-dir evidence --floors grants --floors prometheus.json --floors timed --floors known --old-cluster-is-stopped
+restore b --data-dir evidence --floors grants --floors prometheus.json --floors timed --floors known --old-cluster-is-stopped --yes
 reset --data-dir known; reset --data-dir node-1; backup from-reset --from-dir known/reset/1
 sequence import counter.csv --margin 100; sequence import counter.csv --margin 101; lease counter --count 2
 sequence check counter.csv --margin; sequence check overrun.csv --margin; next counter --count 2
 sequence alter counter --max-lease 9; token revoke v; backup later; cluster force-quorum
 restore timed --data-dir merged --advance-suggested --dry-run; restore later timed --data-dir merged --no-advance --dry-run
-restore later timed --data-dir merged --advance-suggested --old-cluster-is-stopped; reset --data-dir merged --yes
+restore later timed --data-dir merged --advance-suggested --old-cluster-is-stopped --yes; reset --data-dir merged --yes
 sequence import smallserial.csv --margin 100000; sequence import smallserial.csv --margin 100000 --margin-for smallserial=100
 sequence import smallserial.csv --margin 100 --margin-for missing=1; sequence check smallserial.csv --margin
 restore later --data-dir logged --floors grants empty.grants --advance-suggested --dry-run
-restore later --data-dir logged --floors grants empty.grants --advance-suggested --old-cluster-is-stopped
+restore later --data-dir logged --floors grants empty.grants --advance-suggested --old-cluster-is-stopped --yes
 init --data-dir node-1; errors Fenced; errors ErrFenced; errors UnknownOutcome
 sequence import odd.csv counter.csv --same-sequences
 sequence import odd.csv even.csv --same-sequences --merge-shards --margin 100; sequence import counter.csv --merge-shards
@@ -397,7 +397,7 @@ def restore_from_archive(highwater: Highwater) -> Facts:
     with tarfile.open(highwater.directory / "backups.tar", "w") as archive:
         for name in ("timed", "later", "grants"):
             archive.add(highwater.directory / name, f"archived/{name}")
-    options = "--floors archived/grants --advance-suggested --old-cluster-is-stopped"
+    options = "--floors archived/grants --advance-suggested --old-cluster-is-stopped --yes"
     yield from run_command(highwater, f"restore backups.tar --data-dir untarred {options}")
 
 

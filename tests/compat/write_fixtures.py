@@ -190,7 +190,7 @@ def write_reset_cluster(highwater: Highwater, archive: Path) -> dict[str, Any]:
         old = cluster.state()
     for node in NODES:
         highwater.json(f"reset --data-dir node-{node}")
-    highwater.json("restore old.backup --data-dir node-1 --advance-suggested --floors grants --old-cluster-is-stopped")
+    highwater.json("restore old.backup --data-dir node-1 --advance-suggested --floors grants --old-cluster-is-stopped --yes")
     with cluster.running("", ""):
         wait_until("node 2 has joined", lambda: len(cluster.members("id")) == 2)
         state = cluster.state() | {"members": cluster.members("id")}

@@ -475,7 +475,14 @@ fn interface_still_has_every_name_and_code() {
     let is_kept = |line: &str| {
         let relaxed = (line.split_once(" requires "))
             .map(|(command, _)| format!("{command} requires 0 arguments and the flags []"));
-        current.contains(line) || relaxed.is_some_and(|relaxed| current.contains(&*relaxed))
+        // A restore with a low estimate needs `--yes`. The changelog has the upgrade step.
+        let confirmed = line.replace(
+            "--old-cluster-is-stopped:",
+            "--old-cluster-is-stopped --yes:",
+        );
+        current.contains(&*confirmed)
+            || current.contains(line)
+            || relaxed.is_some_and(|relaxed| current.contains(&*relaxed))
     };
     let released = fs::read_to_string(format!("{ROOT}/tests/compat/interface.txt")).unwrap();
     let missing = released.lines().filter(|line| {
