@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use highwater_common::platform::sync_parent;
+use highwater_common::platform::{rename_without_replacing, sync_parent};
 use tempfile::NamedTempFile;
 
 use super::error::CliError;
@@ -42,11 +42,11 @@ impl<'a> Draft<'a> {
     pub(super) fn rename(self, if_exists: IfExists) -> Result<(), CliError> {
         let path = self.path;
         let renamed = match if_exists {
-            IfExists::Replace => self.temporary.persist(path),
-            IfExists::Fail => self.temporary.persist_noclobber(path),
+            IfExists::Replace => self.temporary.persist(path).map(drop).map_err(Into::into),
+            IfExists::Fail => rename_without_replacing(self.temporary.path(), path),
         };
-        match renamed.map_err(io::Error::from) {
-            Ok(_) => sync_parent(path).map_err(write_error(path)),
+        match renamed {
+            Ok(()) => sync_parent(path).map_err(write_error(path)),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 Err(CliError::Exists { path: path.into() })
             }

@@ -123,6 +123,7 @@ impl CliError {
         match self {
             Self::Usage { diagnostic, .. }
             | Self::Input { diagnostic, .. }
+            | Self::ForeignBackup { diagnostic }
             | Self::Shard { diagnostic, .. } => diagnostic.clone(),
             Self::Client(error) => Diagnostic::from_client_error(error),
             Self::UnfinishedChange { error, retry } => Diagnostic::from_client_error(error)

@@ -189,6 +189,9 @@ pub(super) enum CliError {
     /// A file already exists and must not be overwritten.
     #[error("{} already exists; choose another name, or overwrite it with --force", path.display())]
     Exists { path: PathBuf },
+    /// A backup would overwrite that of an unrelated cluster.
+    #[error("{diagnostic}")]
+    ForeignBackup { diagnostic: Diagnostic },
     /// A file could not be written.
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: io::Error },
@@ -283,7 +286,9 @@ impl CliError {
             | Self::Undecided { .. }
             | Self::Restore(RestoreError::Raise(_))
             | Self::Inspect(InspectError::NotDataDirectory { .. }) => Exit::Usage,
-            Self::Exists { .. } | Self::Restore(RestoreError::NotEmpty { .. }) => Exit::Conflict,
+            Self::Exists { .. }
+            | Self::ForeignBackup { .. }
+            | Self::Restore(RestoreError::NotEmpty { .. }) => Exit::Conflict,
             Self::NotPruned { .. } | Self::Init(InitError::AlreadyMember { .. }) => Exit::Conflict,
             Self::NoMember { .. } | Self::NoCode { .. } => Exit::NotFound,
             Self::Shard { exit, .. } => *exit,
@@ -346,7 +351,7 @@ impl CliError {
             Self::NoLeader => "no_leader",
             Self::NoLearner => "no_learner",
             Self::SeveralLearners { .. } => "several_learners",
-            Self::Exists { .. } => "file_exists",
+            Self::Exists { .. } | Self::ForeignBackup { .. } => "file_exists",
             Self::Write { .. } => "cannot_write",
             Self::Backup(_) => "invalid_backup",
             Self::Undecided { .. } => "undecided",

@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use crate::cli::args::{Connect, block_on};
 use crate::cli::atomic_file::{Draft, IfExists, write_error};
+use crate::cli::diagnostic::{Diagnostic, one_line};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output, or_dash};
 
@@ -38,7 +39,7 @@ With -, nothing is written until the whole backup is verified, and the summary
 goes to standard error. Use `set -o pipefail` to see a failure in a pipeline.
 
 Exit codes: 0 backup verified and written, 1 verification or a write failed,
-4 FILE already exists, 8 no node sent a backup";
+4 FILE already exists or is another cluster's backup, 8 no node sent a backup";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -46,7 +47,7 @@ pub(in crate::cli) struct Args {
     /// Output file, or - for standard output; written only after the backup is verified
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Overwrite FILE if it exists
+    /// Overwrite FILE if it exists, unless it is the backup of an unrelated cluster
     #[arg(long)]
     force: bool,
     /// Read a stopped node's data directory, including its entire log, instead of the cluster
@@ -121,6 +122,7 @@ fn write_file(args: &Args, output: &Output) -> Result<(), CliError> {
     let bytes = draft.temporary.as_file().metadata().map_err(failed)?.len();
 
     let if_exists = if args.force {
+        check_replaceable(file, &backup)?;
         IfExists::Replace
     } else {
         IfExists::Fail
@@ -128,6 +130,34 @@ fn write_file(args: &Args, output: &Output) -> Result<(), CliError> {
     draft.rename(if_exists)?;
     let summary = BackupSummary::new(file, &backup, bytes);
     output.data(summary.text(&summary.file), &summary)
+}
+
+/// Fails if `file` may be the backup of a cluster that `new` does not continue. A job that reaches
+/// the wrong cluster would otherwise destroy the only backup of the right one.
+fn check_replaceable(file: &Path, new: &Backup) -> Result<(), CliError> {
+    if !file.is_file() {
+        return Ok(());
+    }
+    let opened = File::open(file).map_err(|source| BackupError::unreadable(file, source));
+    let why = match opened.and_then(|opened| Backup::read(opened, file)) {
+        Ok(old) if new.continues(&old) => return Ok(()),
+        Ok(old) => format!(
+            "it is a backup of cluster {}, and cluster {} was not restored from that cluster",
+            old.cluster, new.cluster
+        ),
+        Err(error) if error.may_be_valid() => {
+            format!("its cluster is unknown: {}", one_line(&error))
+        }
+        // No restore can use the file.
+        Err(_) => return Ok(()),
+    };
+    let diagnostic = Diagnostic::new(format_args!("{} was not replaced", file.display()))
+        .because(why)
+        .hint(
+            "check that you are backing up the right cluster and that it has not lost its data; \
+             then choose another name, or move the file away",
+        );
+    Err(CliError::ForeignBackup { diagnostic })
 }
 
 impl Args {

@@ -11,7 +11,7 @@ use highwater::RangeCount;
 use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 
-use crate::support::backup::take_backup;
+use crate::support::backup::{run_restore, take_backup};
 use crate::support::cli::highwater;
 use crate::support::cluster::{self, send, three_nodes};
 use crate::support::command::output_of;
@@ -303,6 +303,84 @@ async fn truncated_download_leaves_existing_file_untouched() {
         assert!(output.err.contains(line), "{}", output.err);
         assert_eq!(fs::read_to_string(&file).unwrap(), "mine");
         assert_eq!(names(&files), ["photos.backup"]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn force_replaces_the_backup_of_the_same_cluster_or_its_predecessor_but_no_other() {
+    let guard = tempfile::tempdir().unwrap();
+    let other = tempfile::tempdir().unwrap();
+    let (node, url) = start_node_with_lease(guard.path()).await;
+    let (_other_node, other_url) = start_node_with_lease(other.path()).await;
+    let files = tempfile::tempdir().unwrap();
+    let file = files.path().join("latest.backup");
+    let force = |source: [&str; 2], exit| {
+        let before = fs::read(&file).ok();
+        let words = ["backup", file.to_str().unwrap(), "--force"];
+        let output = highwater(&[&words[..], &source].concat());
+        assert_eq!(output.exit, exit, "{source:?}: {}", output.err);
+        assert_eq!(fs::read(&file).ok() == before, exit != 0, "{source:?}");
+        assert_eq!(names(files.path()), ["latest.backup"]);
+        output.err
+    };
+
+    force(["--url", &url], 0);
+    lease_photos(std::slice::from_ref(&url)).await;
+    force(["--url", &url], 0);
+    let error = force(["--url", &other_url], 4);
+    assert!(error.contains("move the file away"), "{error}");
+
+    assert!(node.terminate().await.success());
+    let restored = guard.path().join("restored");
+    assert_eq!(run_restore(&file, &restored, &["--no-advance"]).exit, 0);
+    force(["--from-dir", restored.to_str().unwrap()], 0);
+    force(
+        ["--from-dir", guard.path().join("data").to_str().unwrap()],
+        4,
+    );
+
+    fs::rename(&file, guard.path().join("moved.backup")).unwrap();
+    force(["--url", &other_url], 0);
+    let corrupt = fs::read(guard.path().join("moved.backup")).unwrap();
+    fs::write(&file, &corrupt[..100]).unwrap();
+    force(["--url", &other_url], 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace: run scripts/test-system"]
+async fn output_files_are_created_but_not_replaced_without_hard_links() {
+    let guard = tempfile::tempdir().unwrap();
+    let (_node, url) = start_node_with_lease(guard.path()).await;
+
+    for errno in ["EPERM", "ENOSYS", "EOPNOTSUPP", "EIO"] {
+        let files = tempfile::tempdir().unwrap();
+        // A mounted bucket has neither hard links nor RENAME_NOREPLACE.
+        let strace = format!(
+            "-f -qq -o /dev/null -e inject=linkat:error={errno} -e inject=renameat2:error=EINVAL"
+        );
+        for (command, file) in [
+            (format!("backup --url {url} --timeout 60s"), "new.backup"),
+            ("token generate --out".to_owned(), "new.token"),
+        ] {
+            let run = || {
+                let mut traced = isolated_command("strace");
+                traced.args(strace.split(' ')).arg(PROGRAM);
+                output_of(
+                    traced
+                        .args(command.split(' '))
+                        .arg(file)
+                        .current_dir(&files),
+                )
+            };
+
+            let created = run();
+            assert!(created.status.success(), "{errno}: {created:?}");
+            let content = fs::read(files.path().join(file)).unwrap();
+            assert!(!run().status.success(), "{errno}: {command}");
+            assert_eq!(fs::read(files.path().join(file)).unwrap(), content);
+        }
+        assert_eq!(names(files.path()), ["new.backup", "new.token"]);
+        assert_eq!(marks(&files.path().join("new.backup")).len(), 1);
     }
 }
 

@@ -10,7 +10,7 @@
 #[cfg(feature = "node")]
 pub mod node;
 
-use std::fs::{File, Metadata, OpenOptions};
+use std::fs::{self, File, Metadata, OpenOptions};
 use std::io;
 #[cfg(unix)]
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
@@ -51,6 +51,32 @@ pub fn new_private_file() -> OpenOptions {
     #[cfg(unix)]
     options.mode(0o600);
     options
+}
+
+/// Renames a file without replacing an existing one.
+///
+/// A file system without hard links, such as a mounted bucket, cannot do that atomically. There the
+/// call can replace a file that another process creates at the same instant.
+///
+/// # Errors
+/// Returns [`io::ErrorKind::AlreadyExists`] if `to` exists, or the I/O error of the rename.
+pub fn rename_without_replacing(from: &Path, to: &Path) -> io::Result<()> {
+    // Unlike a rename, a hard link never replaces an existing file.
+    let Err(error) = fs::hard_link(from, to) else {
+        // The file has its new name, so a leftover old name is no failure.
+        drop(fs::remove_file(from));
+        return Ok(());
+    };
+    if error.kind() == io::ErrorKind::AlreadyExists {
+        return Err(error);
+    }
+    // File systems report a lack of hard links with various errors. Any other fault also makes the
+    // next calls fail.
+    match fs::symlink_metadata(to) {
+        Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => fs::rename(from, to),
+        Err(error) => Err(error),
+    }
 }
 
 /// Makes the name of a new or renamed file or directory durable, by an fsync of its parent.

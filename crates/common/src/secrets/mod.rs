@@ -119,8 +119,7 @@ impl StagedSecret {
     /// # Errors
     /// [`SecretError::Unwritable`] if the destination exists or cannot be created.
     pub fn install(self) -> Result<(), SecretError> {
-        // Unlike a rename, a hard link never replaces an existing file.
-        fs::hard_link(&self.temp_path, &self.path)
+        platform::rename_without_replacing(&self.temp_path, &self.path)
             .and_then(|()| platform::sync_parent(&self.path))
             .map_err(|source| self.unwritable(source))
     }

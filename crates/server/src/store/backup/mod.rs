@@ -69,6 +69,26 @@ impl Backup {
         now_ms.checked_sub(self.taken_ms)
     }
 
+    /// Returns whether this backup is of the same cluster as `other`, or of a cluster that can have
+    /// replaced it through restores. A backup does not record the cluster that it was restored from.
+    pub fn continues(&self, other: &Self) -> bool {
+        if self.cluster == other.cluster {
+            return true;
+        }
+        // Each restore raises the epoch.
+        let epoch = self.table.header().epoch;
+        if epoch <= other.table.header().epoch {
+            return false;
+        }
+        // That epoch is the Unix time of the restore, before which the old cluster must stop.
+        if other.taken_ms / 1_000 > epoch {
+            return false;
+        }
+        // A restore keeps every name, but an older backup may have lacked some.
+        let mut names = other.table.iter().map(|(name, _)| name);
+        other.table.len() == 0 || names.any(|name| !self.table.is_unused(name))
+    }
+
     /// Writes the backup, encoding one piece at a time to limit memory use.
     pub fn write(&self, file: impl Write) -> io::Result<()> {
         let mut file = HashingStream::new(file);
@@ -95,5 +115,58 @@ impl Backup {
         let checksum = file.digest().checksum;
         file.write_all(&checksum)?;
         file.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use highwater_common::sequence::Settings;
+
+    use super::*;
+    use crate::table::Sequence;
+
+    /// Builds a backup of a new cluster id that was taken at the Unix time `taken_seconds`.
+    fn backup(epoch: u64, taken_seconds: u64, names: &[&str]) -> Backup {
+        let mut table = Table::default().restored(epoch);
+        for name in names {
+            let sequence = Sequence {
+                settings: Settings::default(),
+                high: None,
+                last_grant_index: None,
+                retired: false,
+                time: None,
+            };
+            table.restore(name.parse().unwrap(), sequence);
+        }
+        Backup {
+            cluster: ClusterId::generate(),
+            taken_ms: taken_seconds * 1_000 + 999,
+            growth: MarkGrowth::default(),
+            last: None,
+            table,
+        }
+    }
+
+    #[test]
+    fn backup_continues_only_its_own_cluster_and_a_possible_predecessor() {
+        let old = backup(50, 100, &["a", "b"]);
+        let same_cluster = Backup {
+            cluster: old.cluster,
+            ..backup(50, 60, &[])
+        };
+
+        for (case, new, continues) in [
+            ("same cluster", same_cluster, true),
+            ("restored", backup(200, 300, &["a", "b"]), true),
+            ("in the same second", backup(100, 100, &["a", "b"]), true),
+            ("from an older backup", backup(200, 300, &["a"]), true),
+            ("new cluster", backup(1, 300, &["a", "b"]), false),
+            ("same epoch", backup(50, 300, &["a", "b"]), false),
+            ("clone", backup(99, 300, &["a", "b"]), false),
+            ("unrelated restore", backup(200, 300, &["c"]), false),
+        ] {
+            assert_eq!(new.continues(&old), continues, "{case}");
+        }
+        assert!(backup(200, 300, &["a"]).continues(&backup(1, 100, &[])));
     }
 }

@@ -55,6 +55,11 @@ impl BackupError {
             fault: Fault::Empty,
         }
     }
+
+    /// Returns whether the input may be a valid backup, although this process cannot read it.
+    pub fn may_be_valid(&self) -> bool {
+        matches!(self.fault, Fault::Read(_) | Fault::NewerVersion)
+    }
 }
 
 /// The cause of a [`BackupError`].
