@@ -3,6 +3,7 @@
 use highwater_common::sequence::TokenName;
 use highwater_common::wire::{ProblemCode, PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 use reqwest::Method;
+use tokio::time::Instant;
 
 use crate::attempt::request::{Effect, Request};
 use crate::client::Client;
@@ -57,9 +58,20 @@ impl Tokens<'_> {
         name: &TokenName,
         body: &PutTokenBody,
     ) -> Result<TokenBody, ClientError> {
+        self.put_since(Instant::now(), name, body).await
+    }
+
+    /// Calls [`Tokens::put`] with a deadline that counts from `began`.
+    #[doc(hidden)]
+    pub async fn put_since(
+        self,
+        began: Instant,
+        name: &TokenName,
+        body: &PutTokenBody,
+    ) -> Result<TokenBody, ClientError> {
         let request = Request::new(Method::PUT, format!("{PATH}/{name}"), Effect::Idempotent);
-        let response = self.client.call(request.with_body(body)).await?;
-        response.parse_body(Some)
+        let request = request.with_body(body).since(began);
+        self.client.call(request).await?.parse_body(Some)
     }
 
     /// Revokes a token. Once this call returns, every node in contact with the cluster rejects the
