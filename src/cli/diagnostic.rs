@@ -128,6 +128,9 @@ impl CliError {
             Self::Client(error) => Diagnostic::from_client_error(error),
             Self::UnfinishedChange { error, retry } => Diagnostic::from_client_error(error)
                 .hint(format_args!("{}; {retry}", hints::for_error(error))),
+            Self::UnconfirmedSecret { error, kept } => {
+                Diagnostic::from_client_error(error).hint(kept)
+            }
             Self::Sequence { sequence, source } => Diagnostic::for_sequence(sequence, source),
             Self::NotImported {
                 location,

@@ -96,6 +96,13 @@ pub(super) enum CliError {
         /// The advice for the retry, with a command that names the node.
         retry: String,
     },
+    /// The cluster may have registered a new secret, which the command has kept.
+    #[error("{error}; {kept}")]
+    UnconfirmedSecret {
+        error: ClientError,
+        /// The place of the secret, and the next step.
+        kept: String,
+    },
     /// A request about one sequence failed.
     #[error("{sequence}")]
     Sequence {
@@ -272,7 +279,9 @@ impl CliError {
             _ if self.is_temporary_setup_failure() => Exit::Internal,
             Self::Client(source) | Self::Sequence { source, .. } => client_exit(source),
             Self::NotImported { source, .. } => client_exit(source),
-            Self::UnfinishedChange { error, .. } => client_exit(error),
+            Self::UnfinishedChange { error, .. } | Self::UnconfirmedSecret { error, .. } => {
+                client_exit(error)
+            }
             Self::Usage { .. }
             | Self::SeveralLearners { .. }
             | Self::Nodes(_)
@@ -334,7 +343,9 @@ impl CliError {
         match self {
             Self::Client(error) | Self::Sequence { source: error, .. } => client_error_code(error),
             Self::NotImported { source, .. } => client_error_code(source),
-            Self::UnfinishedChange { error, .. } => client_error_code(error),
+            Self::UnfinishedChange { error, .. } | Self::UnconfirmedSecret { error, .. } => {
+                client_error_code(error)
+            }
             Self::Usage { .. } | Self::Nodes(BuildError::Deadline { .. }) => "usage",
             Self::Nodes(BuildError::Token(_)) => "invalid_token_file",
             Self::Nodes(BuildError::Authorities(_)) => "invalid_ca_file",
@@ -379,7 +390,9 @@ impl CliError {
         match self {
             Self::Client(error) | Self::Sequence { source: error, .. } => Some(error.outcome()),
             Self::NotImported { source, .. } => Some(source.outcome()),
-            Self::UnfinishedChange { error, .. } => Some(error.outcome()),
+            Self::UnfinishedChange { error, .. } | Self::UnconfirmedSecret { error, .. } => {
+                Some(error.outcome())
+            }
             _ => None,
         }
     }

@@ -11,15 +11,19 @@ use highwater_client::{BuildError, Client};
 use highwater_common::clock::unix_ms;
 use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
 use highwater_common::sequence::{AnyScope, Scopes, TokenLimits, TokenName};
-use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
+use highwater_common::wire::{ProblemOutcome, PutTokenBody, TokenBody, TokensBody};
 use highwater_server::table::TokenHash;
 use serde::Serialize;
 use serde_json::json;
+use tokio::time::Instant;
 
 use crate::cli::args::{Connect, block_on, parse_duration};
+use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::humanize::short_duration;
 use crate::cli::output::{Output, Table, or_dash};
+
+const UNKNOWN_OUTCOME_RUNBOOK: &str = "docs/operate/security.md#after-an-unknown-outcome";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -61,7 +65,10 @@ Examples:
 
 Both secrets are valid during the overlap. A client that uses a token file
 reloads it when the old secret is rejected. A token keeps only one old secret,
-so a second rotation during an overlap revokes the oldest secret immediately.";
+so a second rotation during an overlap needs --force.
+
+If the outcome is unknown (exit code 7), the new secret may be in force. The
+command then prints it, or keeps it in a new file next to the --out file.";
 const SEQUENCE_LIMIT_EXAMPLES: &str = "\
 Examples:
   highwater token sequence-limit worker-7
@@ -116,6 +123,9 @@ enum TokenCommand {
         /// Time for which the old secret stays valid
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
         overlap: Duration,
+        /// Rotate even during an earlier overlap, which revokes the oldest secret immediately
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         secret: SecretArgs,
         #[command(flatten)]
@@ -221,6 +231,7 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
         TokenCommand::Rotate {
             name,
             overlap,
+            force,
             secret,
             connect,
         } => {
@@ -231,7 +242,12 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
                 expires_in_seconds: None,
                 overlap_seconds: Some(overlap.as_secs()),
             };
-            issue_secret(&connect.client()?, &name, request, &secret, output)?;
+            let client = connect.client()?;
+            let new_secret = NewSecret::generate(&secret)?;
+            if !force {
+                reject_overlap(&client, &name)?;
+            }
+            new_secret.issue(&client, &name, request, output)?;
         }
         TokenCommand::SequenceLimit {
             name,
@@ -285,79 +301,109 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
         overlap_seconds: None,
     };
     let client = args.connect.client()?;
-    issue_secret(&client, &name, request, &args.secret, output)
+    NewSecret::generate(&args.secret)?.issue(&client, &name, request, output)
 }
 
-/// Generates a secret, registers its hash with the cluster, and prints the secret or writes it to a
-/// file.
-fn issue_secret(
-    client: &Client,
-    name: &TokenName,
-    request: PutTokenBody,
-    args: &SecretArgs,
-    output: &Output,
-) -> Result<(), CliError> {
-    let secret = TokenSecret::generate();
-    // Write the file first. A secret that is registered but cannot be saved would be lost.
-    let draft = args
-        .out
-        .as_deref()
-        .map(|path| StagedSecret::write(path, secret.reveal()));
-    let draft = draft.transpose().map_err(BuildError::Token)?;
-    let request = PutTokenBody {
-        hash: blake3::Hash::from_bytes(TokenHash::of(secret.reveal()).0).to_string(),
-        expires_in_seconds: args.expires_in.map(|time| time.as_secs()),
-        ..request
+/// Fails if the token's previous secret is still valid. Clients may still use that secret, and a
+/// rotation would revoke it.
+fn reject_overlap(client: &Client, name: &TokenName) -> Result<(), CliError> {
+    let token = block_on(client.tokens().get(name))??;
+    let Some(left) = token.former_expires_at.and_then(seconds_until) else {
+        return Ok(());
     };
-    let is_rotation = request.overlap_seconds.is_some();
-    // This read only feeds a warning, so its failure must not change the command's result.
-    let before = if is_rotation {
-        block_on(client.tokens().get(name))?.ok()
-    } else {
-        None
-    };
-    let body = block_on(async { client.tokens().put(name, &request).await })??;
-    if is_rotation {
-        warn_of_ended_overlap(name, before.as_ref(), output);
+    let diagnostic = Diagnostic::new(format_args!("{name} was not rotated"))
+        .because(format_args!(
+            "the overlap of an earlier rotation has {} left, and this rotation would revoke the \
+             oldest secret immediately",
+            short_duration(left)
+        ))
+        .hint(format_args!(
+            "wait for the overlap to end, or add --force if no client needs the oldest secret; if \
+             the outcome of the earlier rotation was unknown, see {UNKNOWN_OUTCOME_RUNBOOK}"
+        ));
+    Err(CliError::Input {
+        code: "undecided",
+        diagnostic,
+    })
+}
+
+/// A secret that the cluster has not registered yet.
+struct NewSecret<'a> {
+    secret: TokenSecret,
+    expires_in: Option<Duration>,
+    /// The temporary file and its destination, unless the secret goes to standard output.
+    file: Option<(StagedSecret, &'a Path)>,
+    /// The start of the command's timeout, which covers all its requests.
+    began: Instant,
+}
+
+impl<'a> NewSecret<'a> {
+    fn generate(args: &'a SecretArgs) -> Result<Self, CliError> {
+        let secret = TokenSecret::generate();
+        // Write the file first. A secret that is registered but cannot be saved would be lost.
+        let stage = |path| StagedSecret::write(path, secret.reveal()).map(|staged| (staged, path));
+        let file = args.out.as_deref().map(stage).transpose();
+        Ok(Self {
+            file: file.map_err(BuildError::Token)?,
+            secret,
+            expires_in: args.expires_in,
+            began: Instant::now(),
+        })
     }
-    let scopes = body.scopes.clone();
-    let unconfirmed = body.unconfirmed.clone();
-    match (draft, &args.out) {
-        (Some(draft), Some(path)) => {
-            draft.replace().map_err(BuildError::Token)?;
+
+    /// Registers the secret's hash with the cluster, and prints the secret or installs its file.
+    fn issue(
+        self,
+        client: &Client,
+        name: &TokenName,
+        request: PutTokenBody,
+        output: &Output,
+    ) -> Result<(), CliError> {
+        let secret = self.secret.reveal();
+        let request = PutTokenBody {
+            hash: blake3::Hash::from_bytes(TokenHash::of(secret).0).to_string(),
+            expires_in_seconds: self.expires_in.map(|time| time.as_secs()),
+            ..request
+        };
+        let body = match block_on(client.tokens().put_since(self.began, name, &request))? {
+            Ok(body) => body,
+            Err(error) if error.outcome() == ProblemOutcome::Unknown => {
+                let kept = self.keep(name, output)?;
+                return Err(CliError::UnconfirmedSecret { error, kept });
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let scopes = body.scopes.clone();
+        let unconfirmed = body.unconfirmed.clone();
+        if let Some((staged, path)) = self.file {
+            staged.replace().map_err(BuildError::Token)?;
             let text = format_args!("{name} ({scopes}) written to {}", display_path(path));
             output.data(text, &IssuedToken { token: None, body })?;
-        }
-        _ => {
-            let token = Some(secret.reveal());
-            output.data(secret.reveal(), &IssuedToken { token, body })?;
+        } else {
+            let token = Some(secret);
+            output.data(secret, &IssuedToken { token, body })?;
             output.note(format_args!(
                 "{name} ({scopes}): store this secret securely; it will not be shown again"
             ));
         }
+        warn_unconfirmed(&unconfirmed, output);
+        Ok(())
     }
-    warn_unconfirmed(&unconfirmed, output);
-    Ok(())
-}
 
-/// Warns if a rotation has ended the overlap of an earlier one. `before` is the token before the
-/// rotation, or `None` if it could not be read.
-fn warn_of_ended_overlap(name: &TokenName, before: Option<&TokenBody>, output: &Output) {
-    let Some(before) = before else {
-        output.note(format_args!(
-            "warning: cannot read whether {name} was in the overlap of an earlier rotation; if it \
-             was, its oldest secret is revoked, so give the new secret to every client that still \
-             uses the oldest one"
-        ));
-        return;
-    };
-    if let Some(left) = before.former_expires_at.and_then(seconds_until) {
-        output.note(format_args!(
-            "warning: this rotation revoked the oldest secret of {name}, whose overlap had {} left, \
-             because a token keeps only one old secret; give the new secret to every client that \
-             still uses the oldest one",
-            short_duration(left)
-        ));
+    /// Outputs a secret that may or may not be in force, and returns the advice for the operator.
+    /// The destination file is unchanged, because its secret may be the only valid one.
+    fn keep(self, name: &TokenName, output: &Output) -> Result<String, CliError> {
+        let place = if let Some((staged, _)) = self.file {
+            format!("is in {}", display_path(&staged.keep()))
+        } else {
+            let secret = self.secret.reveal();
+            output.data(secret, &json!({"name": name, "token": secret}))?;
+            "was printed to standard output".to_owned()
+        };
+        Ok(format!(
+            "the new secret {place} and may be in force; test it before you deploy it or retry: \
+             see {UNKNOWN_OUTCOME_RUNBOOK}"
+        ))
     }
 }
 

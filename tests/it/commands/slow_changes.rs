@@ -2,15 +2,11 @@
 //! response is lost.
 
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::{fs, io, thread};
+use std::{fs, thread};
 
 use highwater::chaos::{ClusterSize, DiskAction, DiskFault, LocalCluster};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
 
+use super::lossy_proxy::{Loss, LossyProxy};
 use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::{WAIT_TIMEOUT, bootstrap};
 use crate::support::preload::FaultInjector;
@@ -174,66 +170,6 @@ impl<'a> Fixture<'a> {
     }
 }
 
-/// A proxy that closes the connection in place of the response to the first change.
-struct LossyProxy {
-    url: String,
-    has_lost: Arc<AtomicBool>,
-    _task: JoinSet<()>,
-}
-
-impl LossyProxy {
-    async fn start(node_url: &str) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let address = node_url.strip_prefix("http://").unwrap().to_owned();
-        let has_lost = Arc::new(AtomicBool::new(false));
-        let shared = Arc::clone(&has_lost);
-        let mut task = JoinSet::new();
-        task.spawn(async move {
-            let mut connections = JoinSet::new();
-            loop {
-                let (client, _) = listener.accept().await.unwrap();
-                let node = TcpStream::connect(&address).await.unwrap();
-                connections.spawn(forward(client, node, Arc::clone(&shared)));
-            }
-        });
-        Self {
-            url,
-            has_lost,
-            _task: task,
-        }
-    }
-}
-
-async fn forward(
-    mut client: TcpStream,
-    mut node: TcpStream,
-    has_lost: Arc<AtomicBool>,
-) -> io::Result<()> {
-    let mut is_change = false;
-    loop {
-        let mut request = Vec::with_capacity(4_096);
-        let mut response = Vec::with_capacity(4_096);
-        let length = tokio::select! {
-            length = client.read_buf(&mut request) => length?,
-            length = node.read_buf(&mut response) => length?,
-        };
-        if length == 0 {
-            return Ok(());
-        }
-        let text = String::from_utf8_lossy(&request);
-        if text.contains(" HTTP/1.1\r\n") {
-            is_change = !text.starts_with("GET") && !text.contains("dry_run");
-        }
-        let is_success = response.starts_with(b"HTTP/1.1 2");
-        if is_change && is_success && !has_lost.swap(true, Ordering::Relaxed) {
-            return Ok(());
-        }
-        node.write_all(&request).await?;
-        client.write_all(&response).await?;
-    }
-}
-
 #[tokio::test]
 #[ignore = "slow: run scripts/test-faults"]
 async fn changes_are_reported_if_commits_outlast_the_hedging_delay() {
@@ -297,7 +233,8 @@ async fn command_whose_first_response_is_lost_does_not_report_that_nothing_chang
     }
 
     for (command, report) in commands {
-        let proxy = LossyProxy::start(&fixture.cluster.url(leader).unwrap()).await;
+        let proxy =
+            LossyProxy::start(&fixture.cluster.url(leader).unwrap(), Loss::FirstResponse).await;
 
         let output = fixture.run(&command, &proxy.url);
 
@@ -307,7 +244,7 @@ async fn command_whose_first_response_is_lost_does_not_report_that_nothing_chang
             output.exit == 0 || command.starts_with("token revoke"),
             "{command}: {printed}"
         );
-        assert!(proxy.has_lost.load(Ordering::Relaxed), "{command}");
+        assert!(proxy.has_lost(), "{command}");
     }
 }
 
@@ -329,10 +266,10 @@ async fn transfer_whose_response_is_lost_moves_the_leadership_once() {
         status["term"].as_u64().unwrap()
     };
     let before = term();
-    let proxy = LossyProxy::start(&url).await;
+    let proxy = LossyProxy::start(&url, Loss::FirstResponse).await;
 
     let output = fixture.run("cluster transfer-leader", &proxy.url);
 
-    assert!(proxy.has_lost.load(Ordering::Relaxed), "{}", output.err);
+    assert!(proxy.has_lost(), "{}", output.err);
     assert_eq!(term(), before + 1);
 }

@@ -810,66 +810,57 @@ async fn rotation_under_load_causes_no_client_errors() {
 }
 
 #[tokio::test]
-async fn rotation_warns_only_if_it_ends_an_earlier_overlap() {
+async fn rotation_ends_an_earlier_overlap_only_with_force() {
     let guarded = AuthCluster::start().await;
     let admin = guarded.directory.path().join("admin.token");
     let urls = guarded.cluster.urls().join(",");
     let members = format!("{}/v1/cluster/members", guarded.cluster.urls()[0]);
     let connect = ["--url", &urls, "--token-file", admin.to_str().unwrap()];
 
-    // Columns: the token, the overlaps of its rotations, and whether the last one warns and leaves
-    // the first secret valid.
-    for (name, overlaps, warns, is_valid) in [
-        ("once", &["1d"][..], false, true),
-        ("after-an-overlap", &["0s", "1d"], false, false),
-        ("during-an-overlap", &["1d", "1d"], true, false),
-        (
-            "during-an-overlap-without-a-new-one",
-            &["1d", "0s"],
-            true,
-            false,
-        ),
+    // Columns: the token, the options of its rotations, the exit code of the last one, and whether
+    // the first secret stays valid.
+    for (name, rotations, exit, is_valid) in [
+        ("once", &["1d"][..], 0, true),
+        ("once-with-force", &["1d --force"], 0, true),
+        ("after-an-overlap", &["0s", "1d"], 0, false),
+        ("during-an-overlap", &["1d", "1d"], 2, true),
+        ("without-a-new-overlap", &["1d", "0s"], 2, true),
+        ("forced", &["1d", "1d --force"], 0, false),
     ] {
         let first = guarded.create_token(name, &["read"], None).await;
-        let rotate = |overlap: &&str| {
-            let words = ["token", "rotate", name, "--overlap", overlap];
-            highwater(&[&words, &connect[..]].concat())
+        let rotate = |options: &&str| {
+            let words = format!("token rotate {name} --overlap {options}");
+            highwater(&words.split(' ').chain(connect).collect::<Vec<_>>())
         };
 
-        let last = overlaps
-            .iter()
-            .map(rotate)
-            .collect::<Vec<_>>()
-            .pop()
-            .unwrap();
+        let outputs: Vec<_> = rotations.iter().map(rotate).collect();
 
-        assert_eq!(last.exit, 0, "{name}: {}", last.err);
-        let has_warned = last.err.contains("the oldest secret");
-        assert_eq!(has_warned, warns, "{name}: {}", last.err);
+        let last = outputs.last().unwrap();
+        assert_eq!(last.exit, exit, "{name}: {}", last.err);
+        assert_eq!(last.err.contains("add --force"), exit != 0, "{name}");
+        assert_eq!(last.out.is_empty(), exit != 0, "{name}");
+        let newest = outputs.iter().rfind(|output| output.exit == 0).unwrap();
         let status = async |secret| send_with_token(&members, "GET", "", secret).await.status;
         assert_eq!(status(&first).await == 200, is_valid, "{name}");
-        assert_eq!(status(last.out.trim()).await, 200, "{name}");
+        assert_eq!(status(newest.out.trim()).await, 200, "{name}");
     }
 }
 
 #[test]
-fn rotation_keeps_its_exit_codes_if_the_token_cannot_be_read() {
+fn rotation_changes_nothing_if_the_token_cannot_be_read() {
     let directory = tempfile::tempdir().unwrap();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", silent.local_addr().unwrap());
 
-    for (file, exit, error) in [
-        ("missing/w.token", 2, "cannot write"),
-        ("w.token", 7, "the outcome is unknown"),
-    ] {
+    for (file, exit) in [("missing/w.token", 2), ("w.token", 8)] {
         let out = directory.path().join(file);
         let flags = ["--out", out.to_str().unwrap(), "--url", &url];
 
         let rotated =
-            highwater(&[&["token", "rotate", "w", "--timeout", "3s"], &flags[..]].concat());
+            highwater(&[&["token", "rotate", "w", "--timeout", "1s"], &flags[..]].concat());
 
         assert_eq!(rotated.exit, exit, "{}", rotated.err);
-        assert!(rotated.err.contains(error), "{}", rotated.err);
+        assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }
 

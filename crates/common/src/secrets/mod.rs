@@ -91,6 +91,7 @@ pub fn read_or_create_token(path: &Path) -> Result<TokenSecret, SecretError> {
 pub struct StagedSecret {
     temp_path: PathBuf,
     path: PathBuf,
+    is_kept: bool,
 }
 
 impl StagedSecret {
@@ -104,11 +105,13 @@ impl StagedSecret {
         let staged = Self {
             temp_path: path.with_file_name(name),
             path: path.to_path_buf(),
+            is_kept: false,
         };
         let created = platform::new_private_file().open(&staged.temp_path);
         let written = created.and_then(|mut file| {
             file.write_all(format!("{secret}\n").as_bytes())?;
-            file.sync_all()
+            file.sync_all()?;
+            platform::sync_parent(&staged.temp_path)
         });
         written.map_err(|source| staged.unwritable(source))?;
         Ok(staged)
@@ -127,11 +130,23 @@ impl StagedSecret {
     /// Atomically replaces the destination, so that a reader sees either the old or the new secret.
     ///
     /// # Errors
-    /// [`SecretError::Unwritable`] if the temporary file cannot be renamed.
+    /// [`SecretError::Unwritable`] if the temporary file cannot be renamed. That file is kept then,
+    /// because the secret may already be in force.
     pub fn replace(self) -> Result<(), SecretError> {
-        fs::rename(&self.temp_path, &self.path)
-            .and_then(|()| platform::sync_parent(&self.path))
-            .map_err(|source| self.unwritable(source))
+        if let Err(error) = fs::rename(&self.temp_path, &self.path) {
+            let path = self.path.clone();
+            let reason = format!("{error}; the new secret is in {}", self.keep().display());
+            let source = io::Error::new(error.kind(), reason);
+            return Err(SecretError::Unwritable { path, source });
+        }
+        platform::sync_parent(&self.path).map_err(|source| self.unwritable(source))
+    }
+
+    /// Keeps the temporary file and returns its path. The destination is unchanged.
+    #[must_use]
+    pub fn keep(mut self) -> PathBuf {
+        self.is_kept = true;
+        self.temp_path.clone()
     }
 
     fn unwritable(&self, source: io::Error) -> SecretError {
@@ -144,6 +159,9 @@ impl StagedSecret {
 
 impl Drop for StagedSecret {
     fn drop(&mut self) {
+        if self.is_kept {
+            return;
+        }
         // Ignore errors: the file is gone after a rename, and a leftover file is still owner-only.
         drop(fs::remove_file(&self.temp_path));
     }
