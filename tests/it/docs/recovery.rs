@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use highwater::RangeCount;
 use highwater::chaos::ClaimedPort;
 use highwater::client::{ClientBuilder, NextError};
 
@@ -101,4 +102,32 @@ async fn restore_links_to_its_runbook_and_does_not_suggest_finishing() {
         assert_eq!(linked_section(&printed).lines().next(), Some(heading));
         assert!(!printed.contains("finish-restore"), "{printed}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_rejects_an_imported_clone_and_returns_to_production() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let ports = ClaimedPort::claim(2).unwrap();
+    let start = |name| start_on_ports(&ports, &path.join(format!("{name}.log")), &path.join(name));
+    let production = start("production");
+    let url = wait_until_ready(&path.join("production")).await;
+    let sh = |command: &str| shell(path, &url, command);
+    sh("highwater sequence create photos && highwater sequence export >production.json 2>warning");
+    let worker = client(&url).build().unwrap();
+    let photos = "photos".parse().unwrap();
+    let first = worker.lease(&photos, RangeCount::ONE).await.unwrap();
+
+    production.kill().await;
+    let staging = start("staging");
+    wait_until_ready(&path.join("staging")).await;
+    sh("highwater sequence import production.json && highwater next photos 100");
+    worker.lease(&photos, RangeCount::ONE).await.unwrap_err();
+
+    staging.kill().await;
+    let _production = start("production");
+    sh("highwater wait --ready --timeout 60s 2>&1");
+    let next = worker.lease(&photos, RangeCount::ONE).await.unwrap();
+    assert_eq!(next.cluster(), first.cluster());
+    assert_eq!(next.last(), first.last() + 1);
 }

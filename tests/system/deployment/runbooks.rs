@@ -192,13 +192,16 @@ fn assert_staging_is_a_separate_cluster(site: &Site) {
     let commands: Vec<_> = commands.iter().map(|it| it.command.as_str()).collect();
     let pin = export_pin(site);
     site.sh(&format!("{pin}\n{}", commands[0]));
-    site.sh("tar -c staging | ssh root@10.0.0.3 tar -x");
+    site.sh("tar -c production.json | ssh root@10.0.0.3 tar -x");
     let script = format!(
-        "{pin}\ntrap 'kill $!' EXIT\n{}\nhighwater next photos --token-file staging.token",
+        "{pin}\ntrap 'kill $!; wait' EXIT\n{}\nhighwater next photos --token-file staging.token",
         commands[1..].join("\n")
     );
     let printed = site.on(&[3], &script);
-    assert!(printed.ends_with("web is revoked\n201\n"), "{printed}");
+    assert!(printed.ends_with("\n201\n"), "{printed}");
+    // A worker follows a cluster with a higher epoch.
+    let header = site.on(&[3], "highwater backup staging.backup --from-dir staging");
+    assert!(header.contains(", epoch 1,"), "{header}");
     let production = site.sh("~/production/cli next photos --token-file web.token");
     assert_eq!(production, "201\n");
 }
