@@ -3,6 +3,7 @@
 mod backup;
 mod corruption;
 mod directory_lost;
+mod file_modes;
 mod fsync;
 pub(crate) mod inspect;
 mod restore;

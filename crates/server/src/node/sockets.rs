@@ -11,7 +11,7 @@ use super::ServerError;
 use crate::config::{Config, Exposure, ListenerKind, Protocol};
 use crate::consensus::MemberAddresses;
 use crate::host;
-use crate::store::READY_NAME;
+use crate::store::{READY_NAME, create_file};
 use crate::types::{Address, NodeId};
 
 /// The bound sockets of a node.
@@ -167,7 +167,7 @@ impl Sockets {
             protocols: protocols.collect::<io::Result<_>>().map_err(failed)?,
         };
         let temporary = path.with_extension("json.new");
-        std::fs::File::create(&temporary)
+        create_file(&temporary)
             .and_then(|mut file| {
                 serde_json::to_writer(&file, &ready)?;
                 writeln!(file)

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use super::disk::bootstrap_state::BootstrapState;
 use super::disk::data_dir::DataDir;
 use super::disk::identity::{self, Identity};
+use super::disk::names::{BOOTSTRAP_NAME, IDENTITY_NAME};
+use super::disk::permissions::give_to_directory_owner;
 use super::disk::reset::was_reset;
 use crate::store::error::StoreError;
 use crate::store::recovery;
@@ -43,7 +45,12 @@ pub fn init(path: &Path) -> Result<(), InitError> {
     if was_reset(path) {
         return Err(StoreError::WasReset { path: path.into() }.into());
     }
-    Ok(dir.set_bootstrap_state(Some(BootstrapState::Allowed))?)
+    dir.set_bootstrap_state(Some(BootstrapState::Allowed))?;
+    for name in [IDENTITY_NAME, BOOTSTRAP_NAME] {
+        // Some file systems forbid it. If the node then cannot read the file, its error names the fix.
+        drop(give_to_directory_owner(path, name));
+    }
+    Ok(())
 }
 
 /// Reports a running member as a member, because stopping it would not let `init` succeed.

@@ -62,6 +62,7 @@ pub(crate) use disk::data_dir::DataDir;
 pub(crate) use disk::identity::{FormationRecord, Identity, StoreState};
 pub(crate) use disk::inodes;
 pub(crate) use disk::names::READY_NAME;
+pub(crate) use disk::permissions::create_file;
 pub use disk::reset::{reset, was_reset};
 pub(crate) use disk::space::DiskSpace;
 pub(crate) use error::{CONFLICT_ADVICE, RECOVERY_ADVICE, StoreError};
@@ -180,6 +181,8 @@ impl Store {
         let (closed_sender, closed) = oneshot::channel();
         let io_timer = io_hook.timer().clone();
         let recovered = recovery::recover(dir, level_max, io_hook, closed_sender)?;
+        // This follows the checks, so that a node leaves a directory that it rejects unchanged.
+        disk::permissions::restrict_data_directory(dir.path());
         let last_log_id = recovered
             .persisted
             .last

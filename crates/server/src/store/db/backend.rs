@@ -8,7 +8,7 @@ use std::path::Path;
 #[cfg(test)]
 use super::memory::MemoryDisk;
 use super::{MetaKey, WriteBatch};
-use crate::store::disk::durable_file;
+use crate::store::disk::{durable_file, permissions};
 use crate::store::error::StoreError;
 
 /// sled's segment size, which cannot change after the database is created. The limit on changes
@@ -50,6 +50,9 @@ impl Backend {
             .flush_every_ms(None)
             .open()
             .map_err(sled_error)?;
+        // sled has no option for modes. It creates files only while it opens, apart from the blobs
+        // that the store avoids.
+        permissions::restrict(path);
         let file = path.join("db");
         Ok(Self::Sled {
             log: db.open_tree("log").map_err(sled_error)?,

@@ -5,15 +5,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
+use super::permissions::{DIRECTORY_MODE, create_file};
+
 /// Fsyncs a directory, which makes the creation, renaming or removal of its entries durable.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Only the owner can access the directories that the store creates.
-const DIRECTORY_MODE: u32 = 0o700;
-
-/// Durably creates a directory and any missing parents.
+/// Durably creates a directory and any missing parents. Only the owner can access them.
 pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
     let parent = match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -39,7 +38,7 @@ pub(crate) fn create_directory(path: &Path) -> io::Result<()> {
 /// content.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("new");
-    let mut file = File::create(&temporary)?;
+    let mut file = create_file(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     publish(&temporary, path)

@@ -8,6 +8,7 @@ use std::path::Path;
 use highwater_common::platform::node::available_inodes;
 
 use super::names::INODE_PROBE_NAME;
+use super::permissions::create_file;
 use crate::host;
 
 /// The problem, for messages.
@@ -21,7 +22,7 @@ pub(crate) fn are_exhausted(directory: &Path) -> bool {
     }
     // Some network file systems always report 0, so only a failed attempt is proof.
     let probe = directory.join(INODE_PROBE_NAME);
-    let created = File::create(&probe).and_then(|_| fs::remove_file(&probe));
+    let created = create_file(&probe).and_then(|_| fs::remove_file(&probe));
     created.is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
 }
 

@@ -1,5 +1,5 @@
-//! The data directory and the disk below it: locking, identity, durable files and free space.
-//! `names` lists the directory's files.
+//! The data directory and the disk below it: locking, identity, durable files, permissions and free
+//! space. `names` lists the directory's files.
 
 pub(super) mod bootstrap_state;
 pub(super) mod conflict;
@@ -11,6 +11,7 @@ pub(super) mod frame;
 pub(super) mod identity;
 pub(crate) mod inodes;
 pub(super) mod names;
+pub(super) mod permissions;
 pub(super) mod removal;
 pub(super) mod reset;
 pub(super) mod space;

@@ -31,3 +31,18 @@ pub(crate) const RESET_NAME: &str = "reset";
 pub(crate) const RESET_PENDING_NAME: &str = "reset/new";
 /// The identity file in the copy of a reset.
 pub(crate) const RESET_IDENTITY_NAME: &str = "identity.reset";
+
+/// The lasting entries at the top of a data directory. The replacement of each is prepared under
+/// its name plus `.new`.
+pub(super) const ENTRIES: [&str; 10] = [
+    IDENTITY_NAME,
+    BOOTSTRAP_NAME,
+    SUPERBLOCK_NAME,
+    DATABASE_NAME,
+    SNAPSHOTS_NAME,
+    BALLAST_NAME,
+    READY_NAME,
+    CONFLICT_NAME,
+    REMOVED_NAME,
+    RESET_NAME,
+];

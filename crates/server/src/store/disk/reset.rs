@@ -16,7 +16,7 @@ use super::names::{
     RESET_IDENTITY_NAME, RESET_NAME, RESET_PENDING_NAME,
 };
 use super::removal::{ignore_missing, move_files};
-use super::{directory, durable_file, identity};
+use super::{directory, durable_file, identity, permissions};
 use crate::store::error::StoreError;
 
 /// Sets aside the data in a directory, which is created if needed. Returns the latest copy that
@@ -25,6 +25,7 @@ use crate::store::error::StoreError;
 /// Fails if a node is running on the directory or it is not writable.
 pub fn reset(path: &Path) -> Result<Option<PathBuf>, StoreError> {
     let _lock = directory::create_and_lock(path)?;
+    permissions::restrict_data_directory(path);
     set_aside(path).map_err(StoreError::io("reset", path))
 }
 

@@ -19,6 +19,7 @@ use rand::RngCore;
 use super::data_dir::DataDir;
 use super::inodes;
 use super::names::BALLAST_NAME;
+use super::permissions::create_file;
 use crate::store::error::StoreError;
 
 /// Two sled segments. This covers several startups and elections, or one startup and a few seconds
@@ -151,7 +152,7 @@ fn is_fully_allocated(path: &Path) -> bool {
 }
 
 fn fill(path: &Path) -> io::Result<()> {
-    let mut file = File::create(path)?;
+    let mut file = create_file(path)?;
     match allocate(&file, BALLAST_BYTES) {
         Err(error) if error.kind() == io::ErrorKind::Unsupported => {
             fill_with_random_data(&mut file)

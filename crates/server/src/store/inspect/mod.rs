@@ -23,7 +23,7 @@ use self::report::{
 };
 use super::db::{Database, MetaKey};
 use super::disk::names::{DATABASE_NAME, IDENTITY_NAME};
-use super::disk::{directory, identity};
+use super::disk::{directory, identity, permissions};
 use super::error::{StoreError, error_chain};
 use super::io_hook::IoHook;
 use super::log::superblock::{self, SuperblockContents};
@@ -133,7 +133,7 @@ fn copy_tree(from: &Path, to: &Path) -> Result<(), InspectError> {
             copy_tree(&path, &copy)?;
         } else if path.is_file() {
             let mut source = File::open(&path).map_err(StoreError::io("read", &path))?;
-            File::create(copy)
+            permissions::create_file(&copy)
                 .and_then(|mut copy| io::copy(&mut source, &mut copy))
                 .map_err(copy_error(&path))?;
         }

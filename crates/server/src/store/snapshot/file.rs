@@ -25,6 +25,7 @@ use crate::formats::LogIdFormat;
 use crate::host;
 use crate::store::disk::digest::{Digest, HashingStream};
 use crate::store::disk::durable_file;
+use crate::store::disk::permissions::create_file;
 use crate::store::error::StoreError;
 use crate::table::FeatureLevel;
 use crate::types::{LogId, SnapshotMeta};
@@ -332,7 +333,7 @@ impl SnapshotDirectory {
     /// Writes `state` to a new, durable snapshot file that the superblock does not reference yet.
     pub(crate) fn build(&self, state: &State) -> io::Result<SnapshotFile> {
         let temporary = self.temporary();
-        let file = File::create(&temporary.path)?;
+        let file = create_file(&temporary.path)?;
         let digest = format::write(state, ThrottledWriter::new(&file, thread::sleep))?;
         file.sync_all()?;
         self.publish(temporary, digest, state.meta.clone())

@@ -15,6 +15,7 @@ use super::file::{SnapshotDirectory, SnapshotFile, TemporaryFile};
 use super::format::{self, SNAPSHOT_BYTES_MAX};
 use crate::host;
 use crate::store::disk::digest::Digest;
+use crate::store::disk::permissions::create_file;
 use crate::store::failure::FailureSender;
 use crate::table::FeatureLevel;
 
@@ -60,7 +61,7 @@ impl SnapshotInbox {
             })?;
         let temporary = self.directory.temporary();
         let path = temporary.path.clone();
-        let file = host::blocking(move || File::create(path)).await??;
+        let file = host::blocking(move || create_file(&path)).await??;
         Ok(IncomingSnapshot {
             inbox: self.clone(),
             temporary,
