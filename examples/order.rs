@@ -3,7 +3,8 @@
 //! A worker that holds id 1 may pause while another worker stores id 4. Highwater guarantees only
 //! that a lease requested after another lease has returned gets higher ids.
 //!
-//! Run `highwater serve` in one terminal and `cargo run --example order` in another.
+//! Start a new cluster with `highwater init` and `highwater serve`. In another terminal, run
+//! `cargo run --example order`.
 
 mod common;
 

@@ -4,7 +4,8 @@
 //! collide, because both databases start at 1. Ids leased from one sequence do not. A map stands
 //! for each database's table, so the example needs no database server.
 //!
-//! Run `highwater serve` in one terminal and `cargo run --example photos` in another.
+//! Start a new cluster with `highwater init` and `highwater serve`. In another terminal, run
+//! `cargo run --example photos`.
 
 mod common;
 

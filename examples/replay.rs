@@ -3,7 +3,8 @@
 //! A worker that crashes leaves a gap: the unused ids of its range. A lost response leaves no gap
 //! if the worker retries the lease with the same idempotency key.
 //!
-//! Run `highwater serve` in one terminal and `cargo run --example replay` in another.
+//! Start a new cluster with `highwater init` and `highwater serve`. In another terminal, run
+//! `cargo run --example replay`.
 
 mod common;
 

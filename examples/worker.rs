@@ -1,7 +1,7 @@
 //! A minimal worker that takes ids from an in-memory buffer.
 //!
-//! Run `highwater serve` in one terminal. In another, run `highwater sequence create albums` once,
-//! and then `cargo run --example worker`.
+//! Start a new cluster with `highwater init` and `highwater serve`. In another terminal, run
+//! `highwater sequence create albums` once, and then `cargo run --example worker`.
 #![expect(clippy::print_stdout, reason = "it is what an example is for")]
 
 use highwater::client::Client;

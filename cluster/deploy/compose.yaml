@@ -34,8 +34,6 @@ x-node: &node
   environment:
     HIGHWATER_CLUSTER: /etc/highwater/cluster.toml
     HIGHWATER_DATA_DIR: /data
-    # Lost volumes must not become a new cluster.
-    HIGHWATER_REQUIRE_INIT: "true"
     HIGHWATER_LISTEN: 0.0.0.0:7101
     HIGHWATER_PEER_LISTEN: 0.0.0.0:7201
     HIGHWATER_TLS_CERT: /keys/nodes.crt

@@ -10,7 +10,10 @@ pub(super) const COLUMNS_MAX: usize = 80;
 
 /// The groups of the root help. Tests find the groups by the first word of their headings.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Commands to get started", &["demo", "serve", "status"]),
+    (
+        "Commands to get started",
+        &["demo", "init", "serve", "status"],
+    ),
     (
         "Commands for ids",
         &["sequence", "lease", "next", "agent", "postgres"],
@@ -18,8 +21,8 @@ const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Commands to operate a cluster",
         &[
-            "init", "config", "cluster", "member", "token", "cert", "top", "wait", "backup",
-            "restore", "inspect", "reset",
+            "config", "cluster", "member", "token", "cert", "top", "wait", "backup", "restore",
+            "inspect", "reset",
         ],
     ),
     ("Commands for testing", &["bench", "chaos", "verify"]),
@@ -30,7 +33,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// The settings that `--help` describes: enough to start a node, form a cluster and join one.
-const COMMON_SETTINGS: [&str; 8] = [
+const COMMON_SETTINGS: [&str; 7] = [
     "config",
     "data-dir",
     "listen",
@@ -38,7 +41,6 @@ const COMMON_SETTINGS: [&str; 8] = [
     "cluster",
     "node",
     "join",
-    "require-init",
 ];
 
 /// Makes the help of `root` list its subcommands in groups.

@@ -47,6 +47,7 @@ const ABOUT: &str = "A replicated service that hands out unique, ordered integer
 const EXAMPLES: &str = "\
 Examples:
   highwater demo                     watch a local cluster survive leader kills
+  highwater init                     prepare a new cluster, only once
   highwater serve                    run a single node on 127.0.0.1:7101
   highwater sequence create photos
   highwater lease photos 1000        print the first and last id of the range

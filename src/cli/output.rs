@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::ColorChoice;
 use highwater_client::ChangeStatus;
 use highwater_client::Setback;
+pub(super) use highwater_common::shell::quote;
 use highwater_server::telemetry::stderr;
 use serde::Serialize;
 use serde_json::json;
@@ -280,17 +281,6 @@ impl Display for Table {
 /// Formats a value, or a dash for `None`.
 pub(super) fn or_dash(value: Option<impl Display>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
-}
-
-/// Quotes a word for a POSIX shell, if it needs quoting.
-pub(super) fn quote(word: &str) -> String {
-    let is_plain =
-        |character: char| character.is_ascii_alphanumeric() || "/._-:,".contains(character);
-    if word.chars().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ async fn run_duplicate_node(fixture: &TestCluster, node: u64, data_dir: &Path) -
         .args(["serve", "--node", &node.to_string(), "--cluster"])
         .arg(fixture.cluster.directory().join("cluster.toml"))
         .args(["--listen", &address(0), "--peer-listen", &address(1)])
-        .arg("--data-dir")
+        .args(["--require-init=false", "--data-dir"])
         .arg(data_dir)
         .stdin(Stdio::null())
         .kill_on_drop(true)

@@ -17,6 +17,10 @@ use super::turns::wait_for_turn;
 /// These tests mostly wait for their nodes, so two of them can share a core.
 pub(crate) const TESTS_PER_CORE: usize = 2;
 
+/// The variable that lets a test's node start without `highwater init`. A test of the default
+/// removes it.
+pub(crate) const REQUIRE_INIT: &str = "HIGHWATER_REQUIRE_INIT";
+
 const HELP_TEXTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/golden/help");
 
 /// Adds `--timeout` with [`CALL_DEADLINE`] if the subcommand would use the default deadline of a call.
@@ -46,7 +50,8 @@ pub(crate) fn with_deadline<S: AsRef<OsStr>>(
 }
 
 /// Builds a `highwater` command with these arguments. `serve` gets a stable leader, which
-/// `--election-timeout-ms` overrides. Other subcommands get [the tests' deadline](with_deadline).
+/// `--election-timeout-ms` overrides, and starts a [throwaway cluster](REQUIRE_INIT). Other
+/// subcommands get [the tests' deadline](with_deadline).
 pub(crate) fn highwater_command<S: AsRef<OsStr>>(
     arguments: impl IntoIterator<Item = S>,
 ) -> Command {
@@ -70,7 +75,7 @@ pub(crate) fn wrapped_command<S: AsRef<OsStr>>(
         .kill_on_drop(true);
     if command.as_std().get_args().any(|word| word == "serve") {
         wait_for_turn(TESTS_PER_CORE);
-        command.envs([STABLE_LEADER]);
+        command.envs([STABLE_LEADER, (REQUIRE_INIT, "false")]);
     }
     command
 }

@@ -344,6 +344,7 @@ impl Peer for Highwater {
         let id = node + 1;
         let mut command = process::command(&self.program, User::Own);
         command.arg("serve").arg("--cluster").arg(&self.file);
+        command.arg("--require-init=false");
         command.args(["--node", &id.to_string(), "--data-dir"]);
         command.arg(self.data(node)).args(self.options);
         let own = self.node(node);

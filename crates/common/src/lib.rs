@@ -16,6 +16,7 @@ pub mod platform;
 pub mod random;
 pub mod secrets;
 pub mod sequence;
+pub mod shell;
 pub mod sync;
 pub mod trust;
 pub mod wire;

@@ -8,12 +8,12 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::{ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::network::PeerPort;
 use crate::ports::ClaimedPort;
@@ -68,7 +68,7 @@ impl Program {
 
     /// Builds a command for this binary. It inherits none of the user's `HIGHWATER_*` variables,
     /// which describe another cluster, except for those that configure logging.
-    pub(crate) fn command(&self) -> Command {
+    fn command(&self) -> Command {
         let mut command = Command::new(&self.path);
         command.args(&self.arguments);
         for (name, _) in std::env::vars_os() {
@@ -78,6 +78,26 @@ impl Program {
             }
         }
         command
+    }
+
+    /// Runs a subcommand to completion. Returns `None` on timeout.
+    pub(crate) async fn run(
+        &self,
+        arguments: impl IntoIterator<Item = &OsStr>,
+        within: Duration,
+    ) -> Result<Option<Output>, HarnessError> {
+        let running = self
+            .command()
+            .args(arguments)
+            .stdin(Stdio::null())
+            .kill_on_drop(true)
+            .output();
+        let Ok(output) = timeout(within, running).await else {
+            return Ok(None);
+        };
+        output
+            .map(Some)
+            .map_err(HarnessError::file(&self.path, "run"))
     }
 
     /// Returns the binary of the current process.
@@ -181,6 +201,25 @@ impl NodeProcess {
         name.and_then(OsStr::to_str).unwrap_or_default()
     }
 
+    /// Runs `highwater init` on the node's data directory.
+    pub(crate) async fn initialize(
+        &self,
+        program: &Program,
+        within: Duration,
+    ) -> Result<(), HarnessError> {
+        let arguments = [
+            "init".as_ref(),
+            "--data-dir".as_ref(),
+            self.data_dir.as_os_str(),
+        ];
+        let source = match program.run(arguments, within).await? {
+            Some(output) if output.status.success() => return Ok(()),
+            Some(output) => io::Error::other(String::from_utf8_lossy(&output.stderr).trim()),
+            None => io::ErrorKind::TimedOut.into(),
+        };
+        Err(HarnessError::file(&self.data_dir, "initialize")(source))
+    }
+
     /// Starts the process, unless it is already running.
     pub(crate) fn start(
         &mut self,
@@ -208,6 +247,9 @@ impl NodeProcess {
             command.args(["--peer-listen", &listens]);
         }
         command
+            // A local cluster is a throwaway one, unless `serve_args` has `--require-init`. Release
+            // 0.1.0 would reject the flag, but ignores the variable.
+            .env("HIGHWATER_REQUIRE_INIT", "false")
             // The kernel closes this pipe when the harness exits for any reason.
             .arg("--end-with-stdin")
             .stdin(Stdio::piped())

@@ -23,6 +23,7 @@ const EXAMPLES: &str = "\
 Examples:
   highwater cert ca --dir certs
   highwater cert node 10.0.0.1 n1.example --dir certs --name node-1
+  highwater init                   once, before a new cluster's first start
   highwater serve --tls-cert certs/node-1.crt --tls-key certs/node-1.key
 
 Clients need only the CA certificate, ca.crt. Anyone who has the CA key, ca.key,

@@ -61,8 +61,7 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
     use ConnectionFailure as F;
     match failure {
         F::Refused => {
-            "no node is running at this address: start it with its usual command, or set --url; \
-             `highwater serve` without its data directory starts a new cluster"
+            "no node is running at this address: start it with its usual command, or set --url"
         }
         F::UnknownHost => {
             "check the host name in --url or HIGHWATER_URL, and this machine's DNS servers"

@@ -21,7 +21,7 @@ use super::error::CliError;
 
 /// The settings whose absence turns off a protection, can start a new cluster or can rule out a
 /// downgrade. A blank value for one of them is never ignored silently.
-const SAFETY_SETTINGS: [&str; 15] = [
+const SAFETY_SETTINGS: [&str; 14] = [
     "admin-listen",
     "admin-token-file",
     "cluster",
@@ -34,7 +34,6 @@ const SAFETY_SETTINGS: [&str; 15] = [
     "peer-tls-ca",
     "peer-tls-cert",
     "peer-tls-key",
-    "require-init",
     "tls-cert",
     "tls-key",
 ];
@@ -104,7 +103,7 @@ impl Settings {
             config_file::merge(path, &read_config(path)?, command, &mut settings)?;
         }
         for (name, variable) in blank {
-            // In the default directory, a node would start a new cluster and reissue ids.
+            // The default directory may hold another cluster, which would grant the same ids.
             if matches!(name, "data-dir" | "config") && settings.source("data-dir").is_none() {
                 return Err(CliError::usage(&format!(
                     "{variable} is blank and no data directory is set; give it a value, or unset it"

@@ -74,7 +74,7 @@ pub(super) fn split(arg: &Arg, raw: &OsStr) -> Vec<OsString> {
         return cleaned;
     }
     // A path that exists is used as written. Cleaning it could move a node from its data directory
-    // to an empty one, where it would start a new cluster.
+    // to an empty one.
     if is_path(arg) && Path::new(raw).symlink_metadata().is_ok() {
         return as_written;
     }

@@ -287,7 +287,6 @@ async fn existing_path_is_not_cleaned() {
 async fn safety_setting_is_never_turned_off_silently() {
     let scratch = Scratch::new();
     for key in [
-        "require_init",
         "cluster_id",
         "feature_level_max",
         "admin_token_file",
@@ -311,6 +310,10 @@ async fn safety_setting_is_never_turned_off_silently() {
         let warning = format!("highwater: warning: {variable} is blank, so {flag} is not set\n");
         assert_eq!((output.exit, output.err), (0, warning));
     }
+    let blank = scratch
+        .settings("", &[("HIGHWATER_REQUIRE_INIT", "")])
+        .await;
+    assert_eq!(blank["require_init"]["value"], true);
     let variables = [("HIGHWATER_REQUIRE_INIT", "ture")];
     let part = "\"ture\" for HIGHWATER_REQUIRE_INIT: use true or false";
     scratch

@@ -21,7 +21,7 @@ fn root_help_lists_every_subcommand_in_exactly_one_group() {
     let names = top_level.filter_map(|(_, rest)| rest.split('"').next());
     let mut expected: Vec<_> = names.filter(|name| *name != "help").collect();
     let mut listed = subcommands(&help);
-    assert_eq!(listed[..3], ["demo", "serve", "status"]);
+    assert_eq!(listed[..4], ["demo", "init", "serve", "status"]);
     expected.sort_unstable();
     listed.sort_unstable();
     assert_eq!(listed, expected);
@@ -33,8 +33,7 @@ fn root_help_lists_every_subcommand_in_exactly_one_group() {
 
 #[test]
 fn help_of_a_node_describes_the_common_flags_and_names_the_rest() {
-    let common =
-        "--config --data-dir --listen --peer-listen --cluster --node --join --require-init";
+    let common = "--config --data-dir --listen --peer-listen --cluster --node --join";
     for name in ["serve", "config"] {
         let short = highwater(&[name, "--help"]);
         let complete = highwater(&["help", name]).out;

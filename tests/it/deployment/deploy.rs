@@ -209,7 +209,7 @@ async fn unit_refuses_to_start_on_a_lost_volume() {
     let output = run_to_exit(machine.exec_start(&[])).await;
 
     let error = String::from_utf8(output.stderr).unwrap();
-    assert!(error.contains("--require-init forbids"), "{error}");
+    assert!(error.contains("contains no cluster data"), "{error}");
     // The unit restarts after this code, so the node starts once its volume is mounted.
     assert_eq!(output.status.code(), Some(1));
 }

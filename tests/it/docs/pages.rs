@@ -13,10 +13,9 @@ use crate::support::examples::{
 };
 use crate::support::manual::{code_blocks, read_page};
 use crate::support::node::{
-    Node, highwater_command, lease_photos, os_args, serve_args, wait_for, wait_until,
-    wait_until_ready,
+    Node, highwater_command, lease_photos, serve_args, wait_for, wait_until, wait_until_ready,
 };
-use crate::support::process::http_client;
+use crate::support::process::{REQUIRE_INIT, http_client};
 
 #[test]
 fn documented_output_matches_only_with_its_literal_parts() {
@@ -90,7 +89,9 @@ pub(crate) async fn run_page(
         let at = arguments.iter().position(|word| *word == "--data-dir");
         let data_dir = PathBuf::from(arguments[at.unwrap() + 1]);
         let log = directory.join(format!("{}.log", nodes.len()));
-        nodes.push((data_dir.clone(), Node::start(&log, os_args(&arguments))));
+        let mut serve = highwater_command(arguments);
+        let node = Node::spawn(serve.env_remove(REQUIRE_INIT), &log);
+        nodes.push((data_dir.clone(), node));
         wait_until_ready(&data_dir).await;
     }
 }
@@ -173,11 +174,11 @@ async fn restore_page_examples_print_documented_output_with_the_old_pin_exported
             if let Some((_, id)) = printed.split_once(" --cluster-id ") {
                 restored = id.trim().to_owned();
             }
-        } else if command == "highwater serve --data-dir ./restored --require-init" {
+        } else if command.starts_with("highwater serve --data-dir ./restored") {
             let data_dir = path.join("restored");
             let mut serve = highwater_command(serve_args(&data_dir));
             serve
-                .arg("--require-init")
+                .env_remove(REQUIRE_INIT)
                 .env("HIGHWATER_CLUSTER_ID", &pin);
             served = Some(Node::spawn(&mut serve, &path.join("restored.log")));
             url = wait_until_ready(&data_dir).await;

@@ -15,13 +15,13 @@ use crate::support::node::{
     Node, cluster_file, highwater_command, lease_photos, member_args, os_args, run_to_exit,
     wait_until, wait_until_ready, with_args,
 };
-use crate::support::process::http_client;
+use crate::support::process::{REQUIRE_INIT, http_client};
 
 /// Makes a wiped node listen for its old peers for 75 s, so that the test does not depend on
 /// machine speed. The node still exits at the first dial.
 const LONG_WAIT: [&str; 2] = ["--heartbeat-ms=10000", "--election-timeout-ms=30000"];
 const CONFLICT: &str = "this node has probably lost its data and would grant duplicate ids";
-const NEW_CLUSTER: &str = "starting a new cluster because the data directory has no data";
+const NO_DATA: &str = "contains no cluster data; is the data missing?";
 const OTHER_ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// Machines numbered from 1, each with fixed addresses and a data directory.
@@ -287,40 +287,10 @@ async fn established_node_keeps_serving_when_an_unrelated_cluster_dials_it() {
 }
 
 #[tokio::test]
-async fn node_in_an_empty_working_directory_warns_with_the_absolute_path() {
-    let root = tempfile::tempdir().unwrap();
-    let data = root.path().canonicalize().unwrap().join("highwater-data");
-    let path = data.to_str().unwrap();
-    let serve = |log: &str, more: &[&str]| {
-        let arguments = ["serve", "--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0"];
-        let mut command = highwater_command(with_args(os_args(&arguments), more));
-        Node::spawn(command.current_dir(&root), &root.path().join(log))
-    };
-
-    let guarded = serve("guarded.log", &["--require-init"]);
-    let log = guarded.wait_until_failed().await;
-    assert!(log.contains(&format!("{path} contains no")), "{log}");
-
-    for (log, warnings) in [("first.log", 1), ("second.log", 0)] {
-        let node = serve(log, &["--log-level=info"]);
-        node.wait_until_logged("node started", 1).await;
-        let log = node.log();
-        let count = |parts: &[&str]| {
-            let has_all = |line: &&str| parts.iter().all(|part| line.contains(part));
-            log.lines().filter(has_all).count()
-        };
-        assert_eq!(count(&["WARN", NEW_CLUSTER, path]), warnings, "{log}");
-        assert_eq!(count(&["node started", path]), 1, "{log}");
-        node.kill().await;
-    }
-}
-
-#[tokio::test]
 async fn require_init_allows_exactly_one_bootstrap() {
     let site = Site::new(1);
     let guarded = || site.serve(1, &["--require-init"]);
-    let forbidden = "--require-init forbids creating a new cluster";
-    site.assert_start_fails(1, guarded(), forbidden).await;
+    site.assert_start_fails(1, guarded(), NO_DATA).await;
     assert!(!site.dir(1).exists(), "a failed start creates no files");
 
     // The identity that an unfinished join leaves behind is not a permission.
@@ -330,14 +300,13 @@ async fn require_init_allows_exactly_one_bootstrap() {
     })
     .await;
     joiner.kill().await;
-    site.assert_start_fails(1, guarded(), forbidden).await;
+    site.assert_start_fails(1, guarded(), NO_DATA).await;
 
     let prepared = site.cli(1, "init --data-dir 1");
     assert_eq!(prepared, "1 is ready to start a new cluster\n");
-    let first = site.start(1, &["--require-init"]).await;
-    assert!(!first.log().contains(NEW_CLUSTER), "{}", first.log());
-    first.kill().await;
-    site.start(1, &["--require-init"]).await.kill().await;
+    for _ in 0..2 {
+        site.start(1, &["--require-init"]).await.kill().await;
+    }
     let mut init = highwater_command(["init", "--data-dir"]);
     init.arg(site.dir(1));
     assert_eq!(run_to_exit(init).await.status.code(), Some(4));
@@ -349,7 +318,7 @@ async fn require_init_allows_exactly_one_bootstrap() {
     for name in ["sled", "snapshots"] {
         fs::remove_dir_all(site.dir(1).join(name)).unwrap();
     }
-    site.assert_start_fails(1, guarded(), forbidden).await;
+    site.assert_start_fails(1, guarded(), NO_DATA).await;
 }
 
 #[tokio::test]
@@ -358,7 +327,7 @@ async fn guards_work_as_flag_variable_and_config_key() {
     let file = site.root.path().join("node.toml");
     let quoted = format!("{OTHER_ID:?}");
     for (key, value, in_file, exit, message) in [
-        ("require_init", "true", "true", 1, "--require-init forbids"),
+        ("require_init", "true", "true", 1, NO_DATA),
         (
             "cluster_id",
             OTHER_ID,
@@ -378,6 +347,7 @@ async fn guards_work_as_flag_variable_and_config_key() {
         let mut commands = [(); 3].map(|()| highwater_command(site.serve_from_file(1, &[])));
         commands[0].arg(format!("--{}={value}", key.replace('_', "-")));
         commands[1].env(format!("HIGHWATER_{}", key.to_uppercase()), value);
+        commands[2].env_remove(REQUIRE_INIT);
         commands[2].arg("--config").arg(&file);
 
         for command in commands {

@@ -6,6 +6,7 @@ mod copies;
 mod crash;
 mod disks;
 mod feature_levels;
+mod first_start;
 mod formation;
 mod hung_leader;
 mod join;

@@ -497,7 +497,7 @@ async fn start_with_tls(certificates: &Certificates, flags: &[&str]) -> Node {
     let log = certificates.directory.join("log");
     let node = Node::start(&log, with_args(arguments, flags));
     // The node queues its log, so only a later line shows that a warning would have been written.
-    let has_started = async || node.log().contains("starting a new cluster");
+    let has_started = async || node.log().contains("node started");
     wait_until("the node has logged its start", has_started).await;
     node
 }

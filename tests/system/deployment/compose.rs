@@ -38,7 +38,7 @@ fn load_image(docker: &Docker) {
 fn check_single_container(docker: &Docker) {
     let container = "--pull never --network none --volume single:/data highwater";
     let serve = format!("timeout 60 docker run --rm {container}");
-    docker.assert_fails(&serve, 1, "--require-init forbids");
+    docker.assert_fails(&serve, 1, "contains no cluster data");
     docker.sh(&format!(
         "docker run --rm {container} init --data-dir /data
         docker run --detach --name single {container}
@@ -97,7 +97,7 @@ async fn inject_faults(docker: &Docker) -> Vec<u64> {
     // A container without its volume refuses to start until the node is reset.
     docker.sh("docker rm --force highwater-node3-1; docker volume rm highwater_data3");
     let serve = "timeout 60 docker-compose run --rm node3";
-    docker.assert_fails(serve, 1, "--require-init forbids");
+    docker.assert_fails(serve, 1, "contains no cluster data");
     ids.push(take_id(docker));
     docker.sh("docker-compose run --rm node3 reset");
     docker.sh(UP);

@@ -86,6 +86,24 @@ async fn cluster_script_starts_kills_restarts_and_stops_nodes() {
     );
 }
 
+#[test]
+fn cluster_script_does_not_initialize_a_node_that_lost_its_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    let _cluster = LocalCluster::create(directory, ClusterSize::One, cluster::program()).unwrap();
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_highwater"), directory.join(BINARY)).unwrap();
+    let _guard = StopGuard(directory);
+    script(directory, &["up"]);
+    script(directory, &["down"]);
+    std::fs::remove_dir_all(directory.join("the data/cluster/1")).unwrap();
+
+    let output = script_command(directory, &["up"]).output().unwrap();
+
+    let err = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(1), "{err}");
+    assert!(err.contains("is the data missing?"), "{err}");
+}
+
 /// Runs the script, and asserts that it fails with the log of `node`, which cannot bind `address`.
 fn assert_reports_taken_port(command: &mut Command, node: u64, address: &str) {
     let output = command.output().unwrap();

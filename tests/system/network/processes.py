@@ -68,7 +68,7 @@ class Node:
     def start(self) -> None:
         if self.process is not None:
             return
-        environment = {**os.environ, **preload_variables(self.id)}
+        environment = {**os.environ, "HIGHWATER_REQUIRE_INIT": "false", **preload_variables(self.id)}
         with open(self.log.path, "wb") as pipe:
             self.process = subprocess.Popen(
                 self.command, env=environment, stdin=subprocess.DEVNULL, stdout=self.log.file, stderr=pipe

@@ -2,12 +2,11 @@
 //! active, and reads it back with `highwater restore`.
 
 use std::path::Path;
-use std::process::{Output, Stdio};
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Number;
 use serde::Deserialize;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::context::{Claim, POLL_INTERVAL, RunContext, STEP_TIMEOUT, StepOutcome};
 use super::schedule::Victim;
@@ -100,7 +99,8 @@ impl RunContext<'_> {
     ) -> Result<bool, HarnessError> {
         let url = self.cluster.lock().await.url(node).unwrap_or_default();
         let arguments = ["backup", "--force", "--url", &url].map(str::as_ref);
-        let output = run(program, arguments.into_iter().chain([file.as_ref()])).await?;
+        let arguments = arguments.into_iter().chain([file.as_ref()]);
+        let output = program.run(arguments, STEP_TIMEOUT).await?;
         Ok(output.is_some_and(|output| output.status.success()))
     }
 }
@@ -109,28 +109,10 @@ async fn contents(program: &Program, file: &Path) -> Result<BackupContents, Harn
     let unused_dir = file.with_extension("nowhere");
     let arguments = ["restore", "--json", "--data-dir"].map(str::as_ref);
     let paths = [unused_dir.as_ref(), file.as_ref()];
-    let output = run(program, arguments.into_iter().chain(paths)).await?;
+    let arguments = arguments.into_iter().chain(paths);
+    let output = program.run(arguments, STEP_TIMEOUT).await?;
     let contents = output.map(|output| serde_json::from_slice(&output.stdout));
     let unreadable = std::io::ErrorKind::InvalidData;
     let contents = contents.and_then(Result::ok).ok_or(unreadable.into());
     contents.map_err(HarnessError::file(file, "read the backup"))
-}
-
-/// Runs a subcommand to completion. Returns `None` on timeout.
-async fn run<'a>(
-    program: &Program,
-    arguments: impl Iterator<Item = &'a std::ffi::OsStr>,
-) -> Result<Option<Output>, HarnessError> {
-    let running = program
-        .command()
-        .args(arguments)
-        .stdin(Stdio::null())
-        .kill_on_drop(true)
-        .output();
-    let Ok(output) = timeout(STEP_TIMEOUT, running).await else {
-        return Ok(None);
-    };
-    output
-        .map(Some)
-        .map_err(HarnessError::file(&program.path, "run"))
 }

@@ -40,6 +40,8 @@ type Environment = Box<dyn Fn(&str) -> Vec<(OsString, OsString)> + Send + Sync>;
 
 /// A cluster of node processes on this machine. Dropping it kills all of them.
 ///
+/// It is a throwaway cluster, so its data directories need no `highwater init`.
+///
 /// ```no_run
 /// # mod highwater {
 /// #     pub mod chaos { pub use highwater_harness::*; }
@@ -230,6 +232,14 @@ impl LocalCluster {
 
     fn node(&self, id: u64) -> Option<&NodeProcess> {
         self.nodes.iter().find(|node| node.id == id)
+    }
+
+    /// Runs `highwater init` for every node, so that the nodes can start with `--require-init`.
+    pub(crate) async fn initialize(&self) -> Result<(), HarnessError> {
+        for node in &self.nodes {
+            node.initialize(&self.program, READY_TIMEOUT).await?;
+        }
+        Ok(())
     }
 
     /// Starts every node that is not running.

@@ -62,7 +62,8 @@ impl Run<'_> {
         let program = Program::current()?;
         let mut nodes = Nodes::create(directory, self.plan.size, program, self.reporter)?;
         // Let the user lease from any other sequence without creating it first.
-        nodes.cluster.serve_with(&["--auto-create"]);
+        let options = ["--auto-create", "--require-init"];
+        nodes.cluster.serve_with(&options);
         let status_client = nodes.cluster.status_client();
         tokio::select! {
             result = self.execute_on(&mut nodes, controls) => result,
@@ -79,6 +80,7 @@ impl Run<'_> {
         let directory = nodes.cluster.directory().display();
         self.reporter
             .log(format_args!("starting {count} nodes in {directory}"));
+        nodes.cluster.initialize().await?;
         nodes.start_all().await?;
         let urls = nodes.cluster.urls();
         let step = "cannot create the demo sequences";

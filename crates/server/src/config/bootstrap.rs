@@ -2,12 +2,20 @@
 
 use crate::types::ClusterId;
 
-/// The bootstrap protection that the operator has enabled.
-/// By default an empty directory starts a new cluster.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+/// A node's bootstrap protection. By default, an empty directory starts no cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BootstrapGuard {
     /// The only cluster that this node may belong to.
     pub cluster_id: Option<ClusterId>,
     /// Whether a new cluster needs a directory prepared by `highwater init`.
     pub require_init: bool,
+}
+
+impl Default for BootstrapGuard {
+    fn default() -> Self {
+        Self {
+            cluster_id: None,
+            require_init: true,
+        }
+    }
 }

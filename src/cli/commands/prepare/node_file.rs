@@ -25,7 +25,7 @@ cluster = "/{CONFIG_DIR}/cluster.toml"
 node = 1
 
 data_dir = "/var/lib/highwater"
-# A lost or unmounted volume must not become a new cluster.
+# A lost or unmounted volume must not become a new cluster, even after a downgrade.
 require_init = true
 
 ca_cert = "/{CONFIG_DIR}/ca.crt"

@@ -10,7 +10,7 @@ use highwater_server::config::{
 };
 use highwater_server::offline::was_reset;
 use highwater_server::table::FeatureLevel;
-use highwater_server::types::{Address, AddressError};
+use highwater_server::types::{Address, AddressError, NodeId};
 
 use super::options::Options;
 use crate::cli::error::CliError;
@@ -119,11 +119,11 @@ fn auto_create(rules: Vec<AutoCreateRule>) -> Result<AutoCreate, CliError> {
 /// Returns the default configuration for a member of the cluster file, or for a node without one.
 fn base(options: &Options) -> Result<Config, CliError> {
     let data_dir = options.data_dir.clone();
+    let data_dir = data_dir.unwrap_or_else(|| default_data_dir(options.node));
     match (&options.cluster, options.node) {
         (Some(path), Some(node)) => {
-            let own = PathBuf::from(DATA_DIR_DEFAULT).join(node.to_string());
             let file = read_cluster_file(path)?;
-            Ok(Config::member(&file, node, data_dir.unwrap_or(own))?)
+            Ok(Config::member(&file, node, data_dir)?)
         }
         (Some(_), None) => Err(CliError::usage(
             "--cluster requires --node, the id of this node in the cluster file",
@@ -132,10 +132,18 @@ fn base(options: &Options) -> Result<Config, CliError> {
             "--node requires --cluster, the file that lists the nodes",
         )),
         (None, None) => Ok(Config::new(
-            data_dir.unwrap_or_else(|| DATA_DIR_DEFAULT.into()),
+            data_dir,
             address(&None, API_LISTEN_DEFAULT)?,
             address(&None, PEER_LISTEN_DEFAULT)?,
         )),
+    }
+}
+
+/// Returns the data directory of a node that has no `--data-dir`, given its `--node`.
+pub(in crate::cli) fn default_data_dir(node: Option<NodeId>) -> PathBuf {
+    match node {
+        Some(node) => Path::new(DATA_DIR_DEFAULT).join(node.to_string()),
+        None => DATA_DIR_DEFAULT.into(),
     }
 }
 

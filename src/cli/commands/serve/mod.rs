@@ -24,7 +24,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::signal::{self, unix::SignalKind};
 use tokio::sync::{oneshot, watch};
 
-pub(super) use self::config::address;
+pub(super) use self::config::{address, default_data_dir};
 use self::options::Options;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::logging::{self, Filter};
@@ -33,11 +33,11 @@ use crate::cli::settings::Settings;
 
 const EXAMPLES: &str = "\
 Examples:
+  highwater init                   once, before a new cluster's first start
   highwater serve                  one node on 127.0.0.1:7101
   highwater serve --config node.toml
-  highwater init --data-dir ./data/1        once, before the first start
-  highwater serve --cluster cluster.toml --node 1 --data-dir ./data/1 \\
-    --require-init
+  highwater init --data-dir ./data/1
+  highwater serve --cluster cluster.toml --node 1 --data-dir ./data/1
   highwater serve --join http://127.0.0.1:7101 --data-dir ./data/4 \\
     --listen 127.0.0.1:7104 --peer-listen 127.0.0.1:7204
 

@@ -79,11 +79,11 @@ pub(in crate::cli) struct Options {
         value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true,
         action = clap::ArgAction::Set, default_value = "false", default_missing_value = "true")]
     pub(super) auto_join: bool,
-    /// Start a new cluster only from a data directory prepared by highwater init; recommended for
-    /// production
+    /// Start a new cluster only from a data directory prepared by highwater init; turn it off only
+    /// for a throwaway cluster
     #[arg(long, value_name = "BOOL", env = "HIGHWATER_REQUIRE_INIT", help_heading = CLUSTER,
         value_parser = BoolishValueParser::new(), num_args = 0..=1, require_equals = true,
-        action = clap::ArgAction::Set, default_value = "false", default_missing_value = "true")]
+        action = clap::ArgAction::Set, default_value = "true", default_missing_value = "true")]
     pub(super) require_init: bool,
     /// Run only as a member of this cluster, and never start a new one; highwater status prints
     /// the id

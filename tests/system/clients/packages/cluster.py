@@ -11,7 +11,7 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
-from nodes import PATIENCE, cli, wait_until
+from nodes import PATIENCE, cli, throwaway_environment, wait_until
 
 # Below the ephemeral ports, so that an outgoing connection cannot take the port of a node that is down.
 PORTS = range(22500, 23000)
@@ -57,7 +57,9 @@ class Member:
         command = [*self.wrapper, os.environ["HIGHWATER_TEST_PROGRAM"], "serve", *STABLE_LEADER, "--end-with-stdin"]
         command += ["--data-dir", self.data]
         with self.log.open("a") as log:
-            self.process = subprocess.Popen([*command, *arguments], stdin=subprocess.PIPE, stdout=log, stderr=log)
+            self.process = subprocess.Popen(
+                [*command, *arguments], env=throwaway_environment(), stdin=subprocess.PIPE, stdout=log, stderr=log
+            )
 
     def wait_until_ready(self):
         ready = self.data / "ready.json"

@@ -15,6 +15,11 @@ DIES_WITH_TEST = ["setpriv", "--pdeathsig", "KILL"]
 PROGRAM = [*DIES_WITH_TEST, os.environ["HIGHWATER_TEST_PROGRAM"]]
 
 
+def throwaway_environment():
+    """Lets a node start without `highwater init`. Release 0.1.0 would reject the flag, but ignores the variable."""
+    return {**os.environ, "HIGHWATER_REQUIRE_INIT": "false"}
+
+
 def cli(*arguments):
     done = subprocess.run([*PROGRAM, *map(str, arguments)], capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
@@ -41,7 +46,7 @@ class Node:
         command = ["serve", "--data-dir", data, "--admin-token-file", self.admin_token, *addresses, *arguments]
         log = self.directory / "log"
         with log.open("w") as output:
-            self.process = subprocess.Popen([*PROGRAM, *command], stdout=output, stderr=output)
+            self.process = subprocess.Popen([*PROGRAM, *command], env=throwaway_environment(), stdout=output, stderr=output)
         case.addCleanup(self.kill)
         ready = data / "ready.json"
         wait_until(lambda: ready.exists() or self.process.poll() is not None)

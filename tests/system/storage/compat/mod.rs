@@ -458,6 +458,13 @@ async fn column_default_of_converted_databases_survives_an_upgrade() {
     assert_passes("test_released_shards").await;
 }
 
+/// The lines of `interface.txt` that a release has broken on purpose. The changelog has their
+/// upgrade steps.
+const CHANGED_FACTS: [&str; 2] = [
+    "cli highwater config: --require-init default false",
+    "cli highwater serve: --require-init default false",
+];
+
 #[test]
 fn interface_still_has_every_name_and_code() {
     let output = Command::new("python3")
@@ -487,7 +494,7 @@ fn interface_still_has_every_name_and_code() {
     let released = fs::read_to_string(format!("{ROOT}/tests/compat/interface.txt")).unwrap();
     let missing = released.lines().filter(|line| {
         let (_release, fact) = line.split_once(' ').unwrap();
-        !is_kept(fact)
+        !is_kept(fact) && !CHANGED_FACTS.contains(&fact)
     });
     let missing = missing.collect::<Vec<_>>().join("\n");
     assert!(missing.is_empty(), "missing from the interface:\n{missing}");

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use highwater_client::BuildError;
+use highwater_common::shell::quote;
 
 use crate::store::ForeignDial;
 use crate::types::{Address, ClusterId, NodeId};
@@ -10,12 +11,13 @@ use crate::types::{Address, ClusterId, NodeId};
 /// Why a node must not run from its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// `--require-init` is set and the directory was not prepared.
+    /// The directory belongs to no cluster, and `highwater init` has not prepared it.
     #[error(
-        "{} contains no cluster data, and --require-init forbids creating a new cluster; mount or \
-         put back the data directory, or see docs/operate/troubleshoot.md#recovery; run \
-         highwater init only for the first start of a new cluster",
-        path.display()
+        "{} contains no cluster data; is the data missing? if this cluster has run before, a new \
+         one would grant the same ids again, so check --data-dir, the working directory and the \
+         mount, or see docs/operate/troubleshoot.md#recovery; only for the first start of a new \
+         cluster, run highwater init --data-dir {}",
+        path.display(), quote(&path.to_string_lossy())
     )]
     NotInitialized {
         /// The data directory.

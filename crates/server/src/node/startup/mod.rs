@@ -1,8 +1,8 @@
 //! How a node becomes part of a cluster, and when it must not run.
 //!
 //! An empty directory looks the same on a first start and after a lost volume. A node that lost its
-//! data must not start a new cluster, because it would repeat ids (uniqueness, I1). The operator
-//! can forbid that ([`BootstrapGuard`](crate::config::BootstrapGuard)), and probation is the fallback.
+//! data must not start a new cluster, because it would repeat ids (uniqueness, I1).
+//! [`BootstrapGuard`](crate::config::BootstrapGuard) forbids that, and probation is the fallback.
 //!
 //! - `rules`: the decisions, as pure functions. The other modules gather their inputs.
 //! - `probation`: a new cluster's node listens for the peers of an older cluster.
@@ -165,17 +165,6 @@ impl Node {
         plan: &InitialMembers,
         identity: &watch::Sender<Identity>,
     ) -> Result<(FormationRecord, Store), ServerError> {
-        if cluster_of(&self.dir).is_none()
-            && self.dir.bootstrap_state()? != Some(BootstrapState::Allowed)
-        {
-            tracing::warn!(
-                data_dir = %absolute(self.dir.path()).display(),
-                hint = "if this node should have data, stop it now, because it would grant the same \
-                    ids again, and check --data-dir, the working directory and the mount; \
-                    --require-init prevents this",
-                "starting a new cluster because the data directory has no data"
-            );
-        }
         let report = |missing| drop(self.absence.send_replace(ServiceError::Forming(missing)));
         let record = consensus::form(&mut self.dir, plan, identity, report).await?;
         self.absence.send_replace(ServiceError::Starting);

@@ -95,7 +95,7 @@ fn check_empty_directory(
     if let Some(pinned) = config.bootstrap.cluster_id {
         return Err(BootstrapError::NoCluster { path, pinned });
     }
-    // Without bootstrap protection, only probation can detect a lost directory.
+    // The operator has declared a throwaway cluster. Only probation can detect a lost directory.
     if !config.bootstrap.require_init {
         return Ok(());
     }

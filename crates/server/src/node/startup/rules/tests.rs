@@ -59,28 +59,32 @@ enum Outcome {
 
 #[rustfmt::skip]
 const CASES: &[(&str, Directory, File, Meets, Outcome)] = &[
-    // A new cluster starts on probation, unless an option forbids it.
-    ("",                             Empty,  Absent,        Nobody,      Runs(Probation)),
-    ("",                             Empty,  Probation,     Nobody,      Runs(Probation)),
-    ("--cluster",                    Empty,  Absent,        Nobody,      Runs(Probation)),
-    ("--peer-listen=:0",             Empty,  Absent,        Nobody,      Runs(Absent)),
-    ("--cluster --peer-listen=:0",   Empty,  Absent,        Nobody,      Runs(Probation)),
-    ("--require-init",               Empty,  Absent,        Nobody,      Exits("NotInitialized")),
-    ("--require-init",               Empty,  Probation,     Nobody,      Exits("NotInitialized")),
-    ("--cluster --require-init",     Empty,  Absent,        Nobody,      Exits("NotInitialized")),
+    // A throwaway cluster starts on probation.
+    ("--require-init=false",         Empty,  Absent,        Nobody,      Runs(Probation)),
+    ("--require-init=false",         Empty,  Probation,     Nobody,      Runs(Probation)),
+    ("--require-init=false --cluster",                  Empty, Absent, Nobody, Runs(Probation)),
+    ("--require-init=false --peer-listen=:0",           Empty, Absent, Nobody, Runs(Absent)),
+    ("--require-init=false --cluster --peer-listen=:0", Empty, Absent, Nobody, Runs(Probation)),
+    // Any other cluster needs `init`.
+    ("",                             Empty,  Absent,        Nobody,      Exits("NotInitialized")),
+    ("",                             Empty,  Probation,     Nobody,      Exits("NotInitialized")),
+    ("--cluster",                    Empty,  Absent,        Nobody,      Exits("NotInitialized")),
+    ("--peer-listen=:0",             Empty,  Absent,        Nobody,      Exits("NotInitialized")),
     ("--cluster-id=own",             Empty,  Absent,        Nobody,      Exits("NoCluster")),
     ("--cluster-id=own",             Empty,  Init,          Nobody,      Exits("NoCluster")),
     // The permission of `init` lasts until the cluster exists.
-    ("--require-init",               Empty,  Init,          Nobody,      Runs(Init)),
-    ("--require-init",               Alone,  Init,          Nobody,      Runs(Probation)),
+    ("",                             Empty,  Init,          Nobody,      Runs(Init)),
+    ("--cluster",                    Empty,  Init,          Nobody,      Runs(Init)),
+    ("",                             Alone,  Init,          Nobody,      Runs(Probation)),
     ("--auto-join",                  Alone,  Init,          Nobody,      Runs(Probation)),
     // Joining starts no cluster, so it needs neither a permission nor probation.
-    ("--join --require-init",        Empty,  Absent,        Unrelated,   Runs(Absent)),
+    ("--join",                       Empty,  Absent,        Unrelated,   Runs(Absent)),
+    ("--auto-join",                  Empty,  Absent,        Unrelated,   Runs(Absent)),
     ("--join",                       Empty,  Init,          Unrelated,   Runs(Absent)),
     ("--join --cluster-id=own",      Empty,  Absent,        Same,        Runs(Absent)),
     ("--join --cluster-id=own",      Empty,  Absent,        Unrelated,   Exits("OtherCluster")),
     // A restart.
-    ("--require-init",               Member, Absent,        Nobody,      Runs(Absent)),
+    ("",                             Member, Absent,        Nobody,      Runs(Absent)),
     ("",                             Member, Probation,     Nobody,      Runs(Probation)),
     ("--cluster-id=own",             Member, Probation,     Nobody,      Runs(Absent)),
     ("--cluster-id=other",           Member, Absent,        Nobody,      Exits("OtherCluster")),
@@ -197,7 +201,7 @@ impl Fixture {
                     });
                 }
                 "--peer-listen=:0" => config.peer_listen = address("127.0.0.1:0"),
-                "--require-init" => config.bootstrap.require_init = true,
+                "--require-init=false" => config.bootstrap.require_init = false,
                 "--cluster-id=own" => config.bootstrap.cluster_id = Some(self.own),
                 "--cluster-id=other" => config.bootstrap.cluster_id = Some(self.other),
                 _ => panic!("unknown option {option}"),
