@@ -37,6 +37,7 @@ Managing tokens requires an admin token. Start with the one in the nodes'
 const GENERATE_EXAMPLES: &str = "\
 Examples:
   highwater token generate --out admin.token
+  highwater init                   once, before a new cluster's first start
   highwater serve --admin-token-file admin.token
 
 Use the same file on all nodes.";

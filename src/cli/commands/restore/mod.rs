@@ -45,7 +45,7 @@ Examples:
       --advance-suggested --old-cluster-is-stopped
   tar cf - *.backup *.grants | ssh HOST highwater restore - \\
       --data-dir ./restored --advance-suggested --floors *.grants --dry-run
-  highwater serve --data-dir ./restored --require-init
+  highwater serve --data-dir ./restored
 
 A FILE holds one backup, concatenated backups or a tar archive. --floors can
 name a file in that archive. The backups are merged: the result has every
