@@ -26,7 +26,7 @@ func cli(t *testing.T, arguments ...string) {
 // startNode returns a node's address, and a function that kills the node.
 func startNode(t *testing.T, arguments ...string) (string, func()) {
 	data := filepath.Join(t.TempDir(), "data")
-	serve := []string{"serve", "--end-with-stdin", "--data-dir", data, "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"}
+	serve := []string{"serve", "--require-init=false", "--end-with-stdin", "--data-dir", data, "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"}
 	node := exec.Command(os.Getenv("HIGHWATER_TEST_PROGRAM"), append(serve, arguments...)...)
 	must(node.StdinPipe())
 	succeed(node.Start())

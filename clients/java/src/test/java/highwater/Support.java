@@ -136,7 +136,7 @@ abstract class Support {
         Path home = Files.createTempDirectory(directory, "node");
         Path ready = home.resolve("data/ready.json");
         List<String> command = command("serve", "--end-with-stdin", "--data-dir", ready.getParent(),
-                "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0");
+                "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--require-init=false");
         Stream.of(options).map(String::valueOf).forEach(command::add);
         Path log = home.resolve("log");
         Process process = new ProcessBuilder(command).redirectErrorStream(true).redirectOutput(log.toFile()).start();
