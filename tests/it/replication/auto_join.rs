@@ -15,7 +15,7 @@ use crate::support::cli::{CliOutput, highwater};
 use crate::support::client::client_builder;
 use crate::support::cluster::FAST_ELECTIONS;
 use crate::support::node::{Node, lease_photos, os_args, wait_until, with_args};
-use crate::support::process::http_client;
+use crate::support::process::{REQUIRE_INIT, highwater_command, http_client};
 
 const WAITING: &str = "to start a new cluster, run highwater init";
 const DISCARDED: &str = "discarded the permission of highwater init";
@@ -80,8 +80,9 @@ impl Pods {
         arguments.extend(os_args(&["--peer-listen", &peer, "--data-dir"]));
         arguments.push(self.data(pod).into());
         let log = self.data(pod).with_extension("log");
-        self.running
-            .insert(pod, Node::start(&log, with_args(arguments, more)));
+        let mut serve = highwater_command(with_args(arguments, more));
+        let node = Node::spawn(serve.env_remove(REQUIRE_INIT), &log);
+        self.running.insert(pod, node);
     }
 
     fn take(&mut self, pod: usize) -> Node {

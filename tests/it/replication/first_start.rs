@@ -106,6 +106,23 @@ async fn directory_with_data_and_joining_node_need_no_init() {
 }
 
 #[tokio::test]
+async fn reset_directory_and_automatic_join_need_no_init() {
+    let home = Home::new();
+    populated_data_dir(home.0.path(), "reset").await;
+    home.run("highwater reset --data-dir reset && highwater init --data-dir first");
+    let (_first, url) = home.start("first", "").await;
+    let grant = lease_photos(std::slice::from_ref(&url)).await;
+
+    let (_reset, reset_url) = home.start("reset", &format!("--join {url}")).await;
+    let automatic = format!("--auto-join --join {url}");
+    let (_automatic, automatic_url) = home.start("automatic", &automatic).await;
+
+    for url in [reset_url, automatic_url] {
+        assert_eq!(lease_photos(&[url]).await.cluster(), grant.cluster());
+    }
+}
+
+#[tokio::test]
 async fn restored_directory_needs_no_init() {
     let home = Home::new();
     populated_data_dir(home.0.path(), "old").await;
