@@ -180,13 +180,7 @@ func (c *Client) CreateSequence(ctx context.Context, name string, settings ...Se
 	create := request{method: http.MethodPut, path: sequencePath(name), sequence: name, body: body}
 	received, err := c.caller.call(ctx, call{request: create, onUnknown: func() { isUnknown = true }})
 	if received.status == http.StatusCreated || isUnknown {
-		c.fence.forgetCache(name)
-		c.mu.Lock()
-		open := c.handles[name]
-		c.mu.Unlock()
-		if open != nil {
-			open.drop()
-		}
+		c.dropBuffer(name)
 	}
 	return public(err)
 }
@@ -212,6 +206,16 @@ func (c *Client) Close() error {
 }
 
 func (c *Client) isLive() bool { return c.caller.sender.lifetime.Err() == nil }
+
+func (c *Client) dropBuffer(name string) {
+	c.fence.forgetCache(name)
+	c.mu.Lock()
+	open := c.handles[name]
+	c.mu.Unlock()
+	if open != nil {
+		open.drop()
+	}
+}
 
 func (c *Client) dropAll() {
 	for _, handle := range c.openHandles() {

@@ -52,8 +52,9 @@ type Config struct {
 	// RangeMin and RangeMax bound the size of buffered ranges. The defaults are 10 and 1,000,000.
 	// A limit set by the cluster takes precedence.
 	RangeMin, RangeMax int
-	// OnRefillError receives the error of each refill that fails while no caller waits for it. It
-	// may run in several goroutines concurrently. The default writes to the standard logger.
+	// OnRefillError receives the error of each refill that fails while no caller waits for it, or
+	// that repeats ids. It may run in several goroutines concurrently. The default writes to the
+	// standard logger.
 	OnRefillError func(sequence string, err error)
 	// TLSConfig configures connections to https:// URLs, for example with a client certificate. Its
 	// RootCAs, if set, replace HIGHWATER_CA_CERT. The client always uses HTTP/1.1 and at least TLS 1.2.

@@ -16,7 +16,9 @@ var (
 	// never received become a gap.
 	ErrUnknownOutcome = errors.New("highwater: the request may have been applied")
 	// ErrFenced means that a node belongs to another cluster, or to one that was restored with
-	// too small an advance. Stop taking ids, because later ones may be duplicates.
+	// too small an advance. Stop taking ids, because later ones may be duplicates. After a grant
+	// that repeats ids, the client returns no further id of that sequence. Repair the cause, and
+	// then restart.
 	ErrFenced = errors.New("highwater: fenced")
 	// ErrClosed means that the handle or the client is closed.
 	ErrClosed = errors.New("highwater: closed")
@@ -41,13 +43,11 @@ type Error struct {
 	// Code is the node's stable error code, such as "exhausted", if a node returned the error.
 	Code string
 
-	kind    error
-	message string
-	cause   error
-	problem *problem
-	// repeatsIDs marks a grant that is not above the client's earlier grants.
-	repeatsIDs bool
-	isTimeout  bool
+	kind      error
+	message   string
+	cause     error
+	problem   *problem
+	isTimeout bool
 }
 
 func newError(kind error, format string, arguments ...any) *Error {

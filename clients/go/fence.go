@@ -13,6 +13,9 @@ const fencedSequencesMax = 100_000
 // the cluster.
 const fencedHint = "stop taking ids, and follow docs/guide/clients.md#fenced-refills"
 
+// repeatHint is the advice after a grant that repeats ids.
+const repeatHint = "repair the cause as docs/guide/clients.md#fenced-refills describes, and then restart"
+
 // pinSettings names the settings that pin a cluster.
 const pinSettings = "ClusterID or HIGHWATER_CLUSTER_ID"
 
@@ -38,20 +41,32 @@ type history struct {
 	cluster string
 	cached  bool
 	highest mark
-	// floor applies even to a replayed or concurrent grant. A restore or a duplicate raises it.
+	// floor applies even to a replayed or concurrent grant. A restore raises it.
 	floor mark
 }
 
 // fence rejects grants that contradict earlier ones. They come from a cluster that was restored
 // with too small an advance, or from an old cluster that still runs alongside its successor.
+//
+// A grant that repeats ids fences its sequence permanently. Each rejected grant raises the cluster's
+// mark, so a retry would soon pass the comparison with ids that other workers hold.
 type fence struct {
 	pinned string
+	// repeats maps each fenced sequence to its *Error, and never forgets one. A read takes no lock.
+	repeats sync.Map
 
 	mu        sync.Mutex
 	current   identity
 	sequences map[string]*list.Element
 	// byAge has a *history per sequence, the least recently leased one first.
 	byAge list.List
+}
+
+// repeat returns the error of a sequence that has ever repeated ids, and otherwise nil.
+func (f *fence) repeat(sequence string) *Error {
+	stored, _ := f.repeats.Load(sequence)
+	err, _ := stored.(*Error)
+	return err
 }
 
 // snapshot returns the current cluster and a sequence's history. Either may be the zero value.
@@ -125,15 +140,26 @@ func (f *fence) bind(node string, reported identity) *Error {
 // accept records a grant, or rejects it. It compares the grant with the highest id at the time of
 // the request, because responses to concurrent leases may arrive in any order.
 func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
-	reject := func(reason string) *Error {
+	return f.admit(grant, highestWhenSent, false)
+}
+
+// acceptReplay is like accept for a replay of the user's key, which may be older than other grants.
+// It need only exceed the floor, and never fences the sequence.
+func (f *fence) acceptReplay(grant Grant) *Error { return f.admit(grant, mark{}, true) }
+
+func (f *fence) admit(grant Grant, highestWhenSent mark, isReplay bool) *Error {
+	reject := func(reason, hint string) *Error {
 		ids := fmt.Sprintf("%d to %d of %s", grant.First, grant.Last, grant.Sequence)
-		return newError(ErrFenced, "%s must not be used: %s; %s", ids, reason, fencedHint)
+		return newError(ErrFenced, "%s must not be used: %s; %s", ids, reason, hint)
 	}
 	origin := identity{grant.Cluster, number(grant.Epoch)}
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if err := f.repeat(grant.Sequence); err != nil {
+		return err
+	}
 	if conflict := f.conflict(origin); conflict != "" {
-		return reject(conflict)
+		return reject(conflict, fencedHint)
 	}
 	entry := f.sequences[grant.Sequence]
 	if entry == nil {
@@ -146,10 +172,14 @@ func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
 		past.floor = past.highest
 	}
 	if required := past.floor.raisedTo(highestWhenSent); required.isSet && grant.First <= required.id {
-		past.floor = required
 		const cause = "the cluster was rolled back, or restored with too small an advance"
-		err := reject(fmt.Sprintf("%d was already granted, so %s", required.id, cause))
-		err.repeatsIDs = true
+		reason := fmt.Sprintf("%d was already granted, so %s", required.id, cause)
+		if isReplay {
+			return reject(reason, fencedHint)
+		}
+		hint := fmt.Sprintf("this client rejects every further lease of %s: %s", grant.Sequence, repeatHint)
+		err := reject(reason, hint)
+		f.repeats.Store(grant.Sequence, err)
 		return err
 	}
 	f.current = origin

@@ -51,8 +51,20 @@ func newKey() (string, *Error) {
 	return hex.EncodeToString(random[:]), nil
 }
 
-// lease leases exactly count ids through the fence. The rules may have the user's key.
+// lease leases exactly count ids through the fence. The rules may have the user's key. No caller
+// learns of a repeat while the handle still has ids of that sequence.
 func (c *Client) lease(ctx context.Context, name string, count uint64, rules call) (Grant, *Error) {
+	grant, err := c.requestGrant(ctx, name, count, rules)
+	if err != nil && c.fence.repeat(name) != nil {
+		c.dropBuffer(name)
+	}
+	return grant, err
+}
+
+func (c *Client) requestGrant(ctx context.Context, name string, count uint64, rules call) (Grant, *Error) {
+	if err := c.fence.repeat(name); err != nil {
+		return Grant{}, err
+	}
 	_, past := c.fence.snapshot(name)
 	hasOwnKey := rules.key != ""
 	// A key would force a cached sequence to commit every lease.
@@ -83,11 +95,12 @@ func (c *Client) lease(ctx context.Context, name string, count uint64, rules cal
 	if cluster, _ := c.fence.snapshot(name); cluster != "" && cluster != grant.Cluster {
 		c.caller.topology.repeatCheck()
 	}
-	// The user's key may replay a range that is older than this client's other grants.
 	if hasOwnKey && received.header.Get("Idempotency-Replayed") != "" {
-		past.highest = mark{}
+		err = c.fence.acceptReplay(grant)
+	} else {
+		err = c.fence.accept(grant, past.highest)
 	}
-	if err := c.fence.accept(grant, past.highest); err != nil {
+	if err != nil {
 		return Grant{}, err
 	}
 	return grant, nil

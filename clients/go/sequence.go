@@ -40,11 +40,7 @@ type Sequence struct {
 	// failure is the error of the last refill, if it failed.
 	failure     *Error
 	lastProblem lastProblem
-	// unreported is the error of a refill that repeated ids, until a caller receives it. It stops
-	// refills: each rejected grant raises the cluster's mark, so a silent retry would soon pass the
-	// fence with ids that other workers hold.
-	unreported *Error
-	isClosed   bool
+	isClosed    bool
 	// loggedCauses has the causes that have limited the reserve. warnings are not yet logged.
 	loggedCauses []string
 	warnings     []string

@@ -152,10 +152,8 @@ func TestDiscardedRefillThatRepeatsIDsReachesACaller(t *testing.T) {
 	fails(t, receive(t, errs), ErrFenced)
 
 	equal(t, fails(t, errorOf(photos.Next(background)), ErrFenced).Outcome(), OutcomeUnknown)
-
-	next := startBatch(background, photos, 1)
-	receive(t, leases).grant(100, 10)
-	equal(t, must(next()), []int64{100})
+	fails(t, errorOf(photos.Next(background)), ErrFenced)
+	equal(t, len(leases), 0)
 }
 
 func TestCloseFailsWaitingAndLaterCalls(t *testing.T) {

@@ -41,7 +41,7 @@ func (s *Sequence) lock() {
 // or measure the rate.
 func (s *Sequence) unlock() {
 	count := lesser(s.buffer.size, s.reserve.idsBeforeCheck(s.buffer.used))
-	if s.mayRefill() {
+	if !s.isRefilling {
 		if s.place == nil {
 			count = lesser(count, s.reserve.idsBeforeRefill(s.buffer.size, s.lead))
 		} else {
@@ -161,18 +161,8 @@ func (s *Sequence) refill(from origin, count uint64, hasSlot bool) {
 func (s *Sequence) endRefill(from origin, grant Grant, limit uint64, err *Error, hasSlot bool) {
 	s.lock()
 	s.hasSpareSlot = hasSlot
-	if err != nil && err.repeatsIDs {
-		s.unreported = err
-		if s.isReplaced(from) {
-			// A later refill may have passed the fence only because this one raised the mark.
-			s.buffer.clear()
-		}
-		if s.bounds.reserve > 0 {
-			// The cluster is about to grant these ids again, and the error must not wait until they are used.
-			s.buffer.clear()
-		}
-	}
-	isUnobserved := err != nil && s.demand == 0 && (!s.isReplaced(from) || err.repeatsIDs)
+	// A repeat replaces the refill that finds it, but must still be reported.
+	isUnobserved := err != nil && s.demand == 0 && (!s.isReplaced(from) || err == s.client.fence.repeat(s.name))
 	// Client.Close cancels the refill, and then fails the waiting callers itself.
 	isLive := s.client.isLive()
 	if isLive && !s.isReplaced(from) {
@@ -194,7 +184,7 @@ func (s *Sequence) openLane(count uint64) {
 		return
 	}
 	until := s.buffer.spans[0].sent.Add(s.bounds.maxAge)
-	if s.mayRefill() && s.renewAt().Before(until) {
+	if !s.isRefilling && s.renewAt().Before(until) {
 		until = s.renewAt()
 	}
 	s.buffer.timedLane.Store(s.buffer.newLane(count, until))
@@ -210,13 +200,11 @@ func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Err
 	if limit != 0 {
 		s.sizer.setLimit(s.client.now(), limit)
 	}
-	switch {
-	case s.unreported != nil:
-		s.skipMeasurements()
-	case err != nil:
+	if err != nil {
 		s.failure = err
 		s.refillAfter = s.client.now().Add(withJitter(refillPause))
-		s.skipMeasurements()
+		s.sizer.skipMeasurement()
+		s.reserve.skipMeasurement()
 		// The error may come from the check of the nodes, whose responses the refill does not see.
 		s.lastProblem.record(err)
 		if err.Code == "retired" {
@@ -229,7 +217,7 @@ func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Err
 			}
 			return nil
 		})
-	default:
+	} else {
 		hadWaiters := s.demand > 0
 		s.forgetFailure()
 		s.buffer.put(leasedSpan{span{grant.First, grant.Increment, grant.Count}, from})
@@ -249,11 +237,6 @@ func (s *Sequence) finishRefill(from origin, grant Grant, limit uint64, err *Err
 	s.refillForWaiters()
 }
 
-func (s *Sequence) skipMeasurements() {
-	s.sizer.skipMeasurement()
-	s.reserve.skipMeasurement()
-}
-
 func (s *Sequence) abandonIDs() {
 	s.buffer.clear()
 	s.refills.Add(1)
@@ -267,8 +250,6 @@ func (s *Sequence) forgetFailure() {
 	s.lastProblem.isResolved = true
 }
 
-func (s *Sequence) mayRefill() bool { return !s.isRefilling && s.unreported == nil }
-
 // refillIfLow begins the refill that is due, or renews a buffer that is about to expire, unless the
 // new range would expire unused.
 func (s *Sequence) refillIfLow() {
@@ -276,7 +257,7 @@ func (s *Sequence) refillIfLow() {
 	if kind == noRefill && s.bounds.maxAge != unlimitedAge && time.Until(s.renewAt()) <= 0 {
 		kind = usualRange
 	}
-	if kind == noRefill || s.sizer.isQuiet() || !s.mayRefill() {
+	if kind == noRefill || s.sizer.isQuiet() || s.isRefilling {
 		return
 	}
 	now := s.client.now()
@@ -297,17 +278,16 @@ func (s *Sequence) refillIfLow() {
 	}
 }
 
-// refillForWaiters ensures that a refill is in flight for the waiting callers, or reports to them
-// the error that stops refills.
+// refillForWaiters ensures that a refill is in flight for the waiting callers, or fails them if
+// the sequence is fenced.
 func (s *Sequence) refillForWaiters() {
 	if s.demand == 0 || s.isRefilling {
 		return
 	}
-	if err := s.unreported; err != nil {
-		s.settle(func(*waiter) *Error {
-			s.unreported = nil
-			return err
-		})
+	if err := s.client.fence.repeat(s.name); err != nil {
+		// The goroutine that found the repeat may not have dropped the ids yet.
+		s.buffer.clear()
+		s.settle(func(*waiter) *Error { return err })
 		return
 	}
 	if s.bounds.maxAge == 0 {

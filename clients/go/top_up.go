@@ -98,15 +98,11 @@ func (s *Sequence) finishTopUp(from origin, grant Grant, limit uint64, rejection
 	if limit != 0 {
 		s.sizer.setLimit(s.client.now(), limit)
 	}
-	switch {
-	case s.unreported != nil:
-		// This top-up may have passed the fence only because a replaced refill raised the mark.
-		s.skipMeasurements()
-	case rejection != nil:
+	if rejection != nil {
 		if s.reserve.endTopUps(s.buffer.size) {
 			s.warnOnce(limitedByRejection, s.reserve.target, rejection)
 		}
-	default:
+	} else {
 		s.forgetFailure()
 		s.buffer.put(leasedSpan{span{grant.First, grant.Increment, grant.Count}, from})
 		if s.reserve.recordTopUp(s.buffer.size) {

@@ -199,15 +199,13 @@ class Expiry(unittest.IsolatedAsyncioTestCase):
 
             self.assertEqual(await call, expected)
 
-    async def test_fenced_prefetch_is_reported_after_the_buffer_expires(self):
+    async def test_repeated_prefetch_drops_the_ids_that_have_not_expired(self):
         photos = self.client.sequence("photos", max_age=1)
         await photos.next_id()
         self.client._fence._histories["photos"].highest = 101
         self.time += 0.875
-        for _ in range(2):
-            await photos.next_id()
-            await settle()
-        self.time += 5
+        await photos.next_id()
+        await settle()
 
         with self.assertRaises(highwater.Fenced):
             await photos.next_id()

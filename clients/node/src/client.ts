@@ -103,7 +103,7 @@ export class Client {
     });
     const send = otherCluster.attempt.bind(otherCluster);
     this.#caller = new Caller({ nodes, send, resolver: this.#sender.resolver, topology }, deadlineMs);
-    this.#leases = new Leases(this.#caller, this.#fence, topology);
+    this.#leases = new Leases(this.#caller, this.#fence, topology, (name) => this.#dropBuffer(name));
   }
 
   /** Returns the handle for a sequence. Every call returns the same handle until it is closed. */

@@ -51,7 +51,10 @@ export class UnknownOutcome extends HighwaterError {
   override readonly outcome = "unknown";
 }
 
-/** A node belongs to another cluster, or to one restored with too small an advance. Its ids may be duplicates. */
+/**
+ * A node belongs to another cluster, or to one restored with too small an advance. Its ids may be duplicates. After a
+ * grant that repeats ids, the client returns no further id of that sequence. Repair the cause, and then restart.
+ */
 export class Fenced extends HighwaterError {
   override readonly name = "Fenced";
   override readonly outcome = "unknown";
@@ -59,9 +62,6 @@ export class Fenced extends HighwaterError {
 
 /** The advice for every sign that ids may repeat. The fix depends on what happened to the cluster. */
 export const FENCED_HINT = "stop taking ids, and follow docs/guide/clients.md#fenced-refills";
-
-/** A grant is not above the client's earlier grants. Callers see it as `Fenced`. */
-export class RepeatedIds extends Fenced {}
 
 /** The sequence handle or the client is closed. */
 export class Closed extends HighwaterError {

@@ -1,13 +1,17 @@
 // Rejects grants that contradict earlier ones. They come from a cluster that was restored with too small an advance,
 // or from an old cluster that still runs alongside its successor.
+//
+// A grant that repeats ids fences its sequence permanently. Each rejected grant raises the cluster's mark, so a retry
+// would soon pass the comparison with ids that other workers hold.
 
-import { FENCED_HINT, Fenced, RepeatedIds } from "./errors.js";
+import { FENCED_HINT, Fenced } from "./errors.js";
 import type { Grant } from "./results.js";
 
 /** The most sequences that the fence remembers. It forgets the least recently leased one first. */
 const SEQUENCES_MAX = 100_000;
 /** Lower than every id. */
 const NO_ID = -1n;
+const REPEAT_HINT = "repair the cause as docs/guide/clients.md#fenced-refills describes, and then restart";
 
 export interface ClusterIdentity {
   readonly cluster: string;
@@ -18,8 +22,8 @@ interface SequenceHistory {
   /** The cluster of the latest grant. */
   readonly cluster: string;
   readonly highest: bigint;
-  /** The id that even a replayed or concurrent grant must exceed. A restore or a duplicate grant raises it. */
-  floor: bigint;
+  /** The id that even a replayed or concurrent grant must exceed. A restore raises it. */
+  readonly floor: bigint;
   cached: boolean;
 }
 
@@ -30,6 +34,8 @@ function max(one: bigint, other: bigint): bigint {
 export class Fence {
   readonly pinned: string | undefined;
   readonly #sequences = new Map<string, SequenceHistory>();
+  /** The error message of each fenced sequence, which is never forgotten. */
+  readonly #repeats = new Map<string, string>();
   #current: ClusterIdentity | undefined;
 
   constructor(pinned: string | undefined) {
@@ -47,6 +53,12 @@ export class Fence {
 
   history(sequence: string): Readonly<SequenceHistory> | undefined {
     return this.#sequences.get(sequence);
+  }
+
+  /** Returns the error of a sequence that has ever repeated ids. */
+  repeat(sequence: string): Fenced | undefined {
+    const message = this.#repeats.get(sequence);
+    return message === undefined ? undefined : new Fenced(message);
   }
 
   hasGrantsFrom(cluster: string): boolean {
@@ -85,22 +97,27 @@ export class Fence {
 
   /**
    * Records the grant, or throws `Fenced`. `highestWhenSent` is the highest id known when the lease was sent, because
-   * responses to concurrent leases may arrive in any order.
+   * responses to concurrent leases may arrive in any order. A replay of the caller's key may be older than other
+   * grants, so it need only exceed the floor, and never fences the sequence.
    */
-  accept(grant: Grant, highestWhenSent: bigint | undefined): void {
+  accept(grant: Grant, highestWhenSent: bigint | undefined, isReplay: boolean): void {
     const { sequence, cluster, epoch, first, last, cached } = grant;
-    const ids = `${first} to ${last} of ${sequence}`;
-    const message = (reason: string) => `${ids} must not be used: ${reason}; ${FENCED_HINT}`;
+    const repeat = this.repeat(sequence);
+    if (repeat) throw repeat;
+    const rejected = `${first} to ${last} of ${sequence} must not be used`;
     const conflict = this.conflict(grant);
-    if (conflict) throw new Fenced(message(conflict));
+    if (conflict) throw new Fenced(`${rejected}: ${conflict}; ${FENCED_HINT}`);
     const history = this.#sequences.get(sequence) ?? { cluster, cached, highest: NO_ID, floor: NO_ID };
     // A restore drops all idempotency keys, so even a replay must be above every id of the old cluster.
     const floor = history.cluster === cluster ? history.floor : history.highest;
-    const required = max(floor, highestWhenSent ?? NO_ID);
+    const required = isReplay ? floor : max(floor, highestWhenSent ?? NO_ID);
     if (first <= required) {
-      history.floor = required;
       const cause = "the cluster was rolled back, or restored with too small an advance";
-      throw new RepeatedIds(message(`${required} was already granted, so ${cause}`));
+      const problem = `${rejected}: ${required} was already granted, so ${cause}`;
+      if (isReplay) throw new Fenced(`${problem}; ${FENCED_HINT}`);
+      const message = `${problem}; this client rejects every further lease of ${sequence}: ${REPEAT_HINT}`;
+      this.#repeats.set(sequence, message);
+      throw new Fenced(message);
     }
     this.#current = { cluster, epoch };
     this.#sequences.delete(sequence);

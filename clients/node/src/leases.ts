@@ -3,7 +3,7 @@
 import type { Deadline, Success } from "./attempt.js";
 import type { Caller } from "./caller.js";
 import { now } from "./clock.js";
-import { FENCED_HINT, isTransient, type Problem, Refused, Unavailable, UnknownOutcome } from "./errors.js";
+import { FENCED_HINT, type Fenced, isTransient, type Problem, Refused, Unavailable, UnknownOutcome } from "./errors.js";
 import type { Fence } from "./fence.js";
 import { Keys } from "./keys.js";
 import { Grant, type SequenceState, toSequenceState } from "./results.js";
@@ -48,14 +48,21 @@ export class Leases {
   readonly #caller: Caller;
   readonly #fence: Fence;
   readonly #topology: Topology;
+  readonly #dropBuffer: (name: string) => void;
   /** The explicit leases in flight whose key the client chose. */
   readonly #pending = new Set<{ readonly name: string; isDiscarded: boolean }>();
   #keys = new Keys();
 
-  constructor(caller: Caller, fence: Fence, topology: Topology) {
+  constructor(caller: Caller, fence: Fence, topology: Topology, dropBuffer: (name: string) => void) {
     this.#caller = caller;
     this.#fence = fence;
     this.#topology = topology;
+    this.#dropBuffer = dropBuffer;
+  }
+
+  /** Returns the error of a sequence that has ever repeated ids. */
+  repeat(name: string): Fenced | undefined {
+    return this.#fence.repeat(name);
   }
 
   show(name: string, { deadline, signal, onProblem }: Limits, isOptional = false): Promise<SequenceState> {
@@ -115,6 +122,8 @@ export class Leases {
   }
 
   async #lease(name: string, count: number, { key, ...controls }: LeaseControls): Promise<Grant> {
+    const repeat = this.repeat(name);
+    if (repeat) throw repeat;
     const history = this.#fence.history(name);
     const keys = this.#keys;
     const call = {
@@ -136,8 +145,12 @@ export class Leases {
     });
     // A grant from a restored or foreign cluster means that some nodes must be excluded.
     if (grant.cluster !== (this.#fence.cluster ?? grant.cluster)) this.#topology.repeatCheck();
-    // The caller's own key may replay a range that is older than this client's other grants.
-    this.#fence.accept(grant, key !== undefined && isReplay ? undefined : history?.highest);
+    try {
+      this.#fence.accept(grant, history?.highest, key !== undefined && isReplay);
+    } catch (error) {
+      if (this.repeat(name)) this.#dropBuffer(name);
+      throw error;
+    }
     if (call.key === undefined) keys.noteUnique(grant);
     return grant;
   }

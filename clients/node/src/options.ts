@@ -34,7 +34,7 @@ export interface ClientOptions extends RangeOptions {
   caFile?: string | undefined;
   /** The only cluster to use, as `highwater cluster status` prints it. Default: `HIGHWATER_CLUSTER_ID`. */
   clusterId?: string | undefined;
-  /** Receives the error of each failed refill that no waiting call receives. */
+  /** Receives the error of each failed refill that no waiting call receives, or that repeats ids. */
   onRefillError?: ((error: Error, refill: FailedRefill) => unknown) | undefined;
 }
 

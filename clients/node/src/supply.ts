@@ -11,7 +11,7 @@ import { inspect } from "node:util";
 
 import { IdBuffer } from "./buffer.js";
 import { keepAlive, now, uptime, withJitter } from "./clock.js";
-import { Closed, Fenced, HighwaterError, isTransient, Refused, RepeatedIds, Unavailable } from "./errors.js";
+import { Closed, Fenced, HighwaterError, isTransient, Refused, Unavailable } from "./errors.js";
 import { LastProblem } from "./last-problem.js";
 import type { Leases, Refill } from "./leases.js";
 import type { CallOptions, ClientOptions } from "./options.js";
@@ -56,11 +56,6 @@ export class Supply {
   #refillAfter = 0;
   /** The error of the last refill, if it failed. */
   #failure: unknown;
-  /**
-   * The error of a refill that repeated ids, until a caller receives it. It stops refills: each rejected grant raises
-   * the cluster's mark, so a silent retry would soon pass the fence with ids that other workers hold.
-   */
-  #unreported: RepeatedIds | undefined;
   /** Whether the handle waits for a slot. */
   #isQueued = false;
   /** Whether the start of an outage has been logged, and its end has not. */
@@ -138,7 +133,7 @@ export class Supply {
     if (this.#refill || this.bounds.maxAgeMs === 0) return;
     const needsSlot = this.#reserve.isEnabled && this.buffer.size > this.#lead;
     if ((needsSlot && this.#isQueued) || uptime() < this.#refillAfter) return;
-    if (!needsSlot || this.#unreported) this.#beginRefill();
+    if (!needsSlot) this.#beginRefill();
     else if (!this.#slots.acquire(this.#resume)) this.#isQueued = true;
     else if (kind === "read") this.#read();
     else this.#lease(kind, true);
@@ -164,7 +159,8 @@ export class Supply {
   /** Begins a refill for a caller that does not wait. Throws the last error if retrying alone cannot fix it. */
   poll(): void {
     this.checkOpen();
-    if (this.#unreported) throw this.#takeUnreported();
+    const repeat = this.#leases.repeat(this.name);
+    if (repeat) throw repeat;
     const failure = isTransient(this.#failure) || this.#refill ? undefined : this.#failure;
     this.#prefetch("range");
     if (failure) throw failure;
@@ -199,28 +195,19 @@ export class Supply {
     // A refill that has sent no lease never will, and may still wait a long time for the check of the node list.
     if (this.#sentRefill === this.#refills) await this.#refill;
     release();
-    return this.buffer.drain();
+    const unused = this.buffer.drain();
+    // The client does not drop the ids of a handle that is closing.
+    return this.#leases.repeat(this.name) ? [] : unused;
   }
 
   #closedError(): Closed {
     return new Closed(`the handle for sequence ${this.name} is closed: get a new one from an open client`);
   }
 
-  #takeUnreported(): RepeatedIds | undefined {
-    const error = this.#unreported;
-    this.#unreported = undefined;
-    return error;
-  }
-
-  /** Rejects the waiting callers that lack ids. If there are none, the error stays unreported. */
-  #report(error: RepeatedIds): void {
-    this.#refill = undefined;
-    this.#settle(() => this.#takeUnreported() ?? error);
-  }
-
-  /** Begins a range that needs no slot. */
+  /** Begins a range that needs no slot, or rejects the waiting callers if the sequence is fenced. */
   #beginRefill(): void {
-    if (this.#unreported) return this.#report(this.#unreported);
+    const repeat = this.#leases.repeat(this.name);
+    if (repeat) return this.#settle(() => repeat);
     if (this.bounds.maxAgeMs > 0) return this.#lease("range");
     // A call cannot use an earlier lease, so let the calls of this turn queue up and share one.
     const refillsBefore = this.#refills;
@@ -328,13 +315,11 @@ export class Supply {
     });
     const succeed = (grant: IdRange) => (isCurrent() ? this.#receive(kind, grant, sent) : undefined);
     const fail = (error: unknown): void => {
-      if (error instanceof RepeatedIds) this.#unreported = error;
       if (isCurrent()) {
         if (kind === "topUp" && error instanceof Refused) this.#endRejectedTopUp(error);
         else this.#fail(error);
-      } else if (error instanceof RepeatedIds) {
-        // A later refill may have passed the fence only because this one raised the mark.
-        this.buffer.drain();
+      } else if (error instanceof Fenced && this.#leases.repeat(this.name)) {
+        // A repeat replaces the refill that finds it, but must still be reported.
         this.#notify(error);
       }
     };
@@ -342,8 +327,6 @@ export class Supply {
   }
 
   #receive(kind: Refill["kind"], range: IdRange, sent: number): void {
-    // A discarded refill has repeated ids while this one was in flight.
-    if (this.#unreported) return this.#report(this.#unreported);
     const hadWaiters = this.#waiters.first !== undefined;
     this.#refill = undefined;
     this.forgetFailure();
@@ -376,14 +359,11 @@ export class Supply {
     // The error may come from the check of the node list, whose responses the refill does not see.
     if (error instanceof HighwaterError && error.problem) this.#lastProblem.record(error.problem);
     if (error instanceof Refused && error.code === "retired") this.buffer.drain();
-    // The cluster is about to grant the reserve again, so the error must not wait until it is used.
-    if (error instanceof RepeatedIds && this.#reserve.isEnabled) this.buffer.drain();
     this.#logOutage(error);
     // A caller that arrived during this refill gets another one, because the error may predate its call.
     const receivesError = (waiter: Waiter) => waiter.refillsBefore < this.#refills || error instanceof Fenced;
     const { first } = this.#waiters;
     if (!first || !receivesError(first)) this.#notify(error);
-    if (this.#unreported) return this.#report(this.#unreported);
     const errorFor = ({ problemBefore }: Waiter) => this.#lastProblem.explain(error, problemBefore);
     this.#settle((waiter) => (receivesError(waiter) ? errorFor(waiter) : undefined));
     if (this.#waiters.first) this.#beginRefill();

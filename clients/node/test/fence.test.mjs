@@ -20,3 +20,13 @@ test("a full fence forgets the least recently leased sequence", () => {
 
   assert.deepEqual(["s0", "s1", "new"].map(isKnown), [true, false, true]);
 });
+
+test("a full fence never forgets a repeat", () => {
+  const fence = new Fence(undefined);
+  const lease = (sequence, highest) => fence.accept({ sequence, cluster: "a", epoch: 1n, first: 1n, last: 1n }, highest);
+  assert.throws(() => lease("photos", 1n), { name: "Fenced" });
+
+  for (let number = 0; number <= 100_000; number++) lease(`s${number}`);
+
+  assert.throws(() => lease("photos"), { name: "Fenced" });
+});

@@ -119,29 +119,78 @@ test("a grant that contradicts an earlier one is fenced", async (t) => {
   }
 });
 
-test("a fenced lease is fenced again when its key replays it", async (t) => {
-  const replayed = { "idempotency-replayed": "true" };
+test("a repeat fences every later call of its sequence, without a request", async (t) => {
+  const hundred = { ...GRANT, last: 100, count: 100 };
   // The second identity stands for a node that was started from an old copy of its data directory.
   for (const origin of [RESTORED, CLUSTER]) {
-    const duplicate = { ...GRANT, ...origin };
-    const advanced = { ...GRANT, ...origin, first: 9, last: 9 };
-    const replay = [201, duplicate, replayed];
-    const responses = [[201, GRANT], [201, duplicate], replay, [201, advanced], replay, [201, advanced, replayed]];
+    const grants = [hundred, { ...GRANT, ...origin }, { ...GRANT, ...origin, sequence: "albums" }];
     let identity = CLUSTER;
-    const client = inMemory(t, "node:1", (request) => {
-      if (namesOtherThan(identity, request)) return REFUSAL;
-      return request.method === "GET" ? [200, identity] : responses.shift();
-    });
-    const lease = (key) => client.lease("photos", 1, { key });
-    await client.lease("photos");
+    const client = inMemory(t, "node:1", (request) => granting(identity, grants)(request));
+    const photos = client.sequence("photos");
+    const fenced = { name: "Fenced", message: /100 was already granted.*and then restart/ };
+    await photos.nextId();
     identity = origin;
 
-    await assert.rejects(lease("duplicate"), Fenced);
-    await assert.rejects(lease("duplicate"), Fenced);
-    assert.equal((await lease("advanced")).first, 9n);
-    await assert.rejects(lease("duplicate"), Fenced);
-    assert.equal((await lease("advanced")).first, 9n);
+    await assert.rejects(client.lease("photos"), fenced);
+
+    await assert.rejects(photos.nextId(), fenced);
+    await assert.rejects(photos.nextIds(2), fenced);
+    assert.throws(() => photos.tryNextId(), fenced);
+    await assert.rejects(photos.lease(1, { key: "order-17" }), fenced);
+    assert.deepEqual(photos.discard(), []);
+    await assert.rejects(photos.nextId(), fenced);
+    await photos.close();
+    await assert.rejects(client.sequence("photos", { maxAgeMs: 0 }).nextId(), fenced);
+    assert.equal(grants.length, 1);
+    assert.equal((await client.lease("albums")).first, 1n);
   }
+});
+
+test("a lease in flight fails after a repeat", async (t) => {
+  const client = inMemory(t, "node:1", granting(CLUSTER, [GRANT, GRANT, { ...GRANT, first: 2, last: 2 }]));
+  await client.lease("photos");
+
+  const leases = [client.lease("photos"), client.lease("photos")];
+
+  await Promise.all(leases.map((lease) => assert.rejects(lease, Fenced)));
+});
+
+test("a rejected replay does not fence the sequence", async (t) => {
+  const replay = [201, { ...GRANT, ...RESTORED }, { "idempotency-replayed": "true" }];
+  const responses = [[201, GRANT], replay, [201, { ...GRANT, ...RESTORED, first: 9, last: 9 }]];
+  let identity = CLUSTER;
+  const client = inMemory(t, "node:1", (request) => {
+    if (namesOtherThan(identity, request)) return REFUSAL;
+    return request.method === "GET" ? [200, identity] : responses.shift();
+  });
+  await client.lease("photos");
+  identity = RESTORED;
+
+  await assert.rejects(client.lease("photos", 1, { key: "order-17" }), Fenced);
+
+  assert.equal((await client.lease("photos")).first, 9n);
+});
+
+test("harmless lower grants do not fence the sequence", async (t) => {
+  const one = (first, origin = RESTORED) => ({ ...GRANT, ...origin, first, last: first });
+  const foreign = [CLUSTER, { ...RESTORED, cluster: "b".repeat(32) }];
+  const responses = [
+    [201, one(2)],
+    [201, one(1)],
+    [201, one(1), { "idempotency-replayed": "true" }],
+  ];
+  let respond = () => responses.shift();
+  const client = inMemory(t, "node:1", (request) => (request.method === "GET" ? [200, RESTORED] : respond(request)));
+
+  await Promise.all([client.lease("photos"), client.lease("photos", 1, { key: "order-17" })]);
+  assert.equal((await client.lease("photos", 1, { key: "order-17" })).first, 1n);
+  for (const origin of foreign) {
+    respond = granting(origin, [one(1, origin)]);
+    await assert.rejects(client.lease("photos"), Fenced);
+  }
+
+  respond = () => [201, one(3)];
+  assert.equal((await client.lease("photos")).first, 3n);
 });
 
 test("a restored cluster's grant must be above the old cluster's concurrent grants", async (t) => {
@@ -172,7 +221,7 @@ async function refilling(t, second) {
   return { photos, grants };
 }
 
-test("tryNextId reports a repeated range before any further refill, even after a discard", async (t) => {
+test("a repeated prefetch ends all refills, even after a discard", async (t) => {
   const { photos, grants } = await refilling(t, { first: 6 });
   await nextTurn();
 
@@ -180,8 +229,23 @@ test("tryNextId reports a repeated range before any further refill, even after a
 
   assert.throws(() => photos.tryNextId(), Fenced);
   await nextTurn();
+  await assert.rejects(photos.nextId(), Fenced);
   assert.equal(grants.length, 1);
-  assert.equal(await photos.nextId(), 21n);
+});
+
+test("a repeated prefetch drops the buffered ids, and reaches onRefillError", async (t) => {
+  const ten = { ...GRANT, last: 10, count: 10 };
+  const reports = [];
+  const onRefillError = ({ name }, { buffered }) => reports.push([name, buffered]);
+  const client = inMemory(t, "node:1", granting(CLUSTER, [ten, ten]), { rangeMin: 10, rangeMax: 10, onRefillError });
+  const photos = client.sequence("photos");
+  await photos.nextId();
+
+  await photos.nextIds(8);
+  await nextTurn();
+
+  assert.deepEqual(reports, [["Fenced", 0]]);
+  await assert.rejects(photos.nextId(), Fenced);
 });
 
 test("a late repeated range drops the range of the refill that replaced it", async (t) => {

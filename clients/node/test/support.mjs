@@ -63,12 +63,12 @@ export function withTransport(t, urls, transport, options = {}) {
 }
 
 /** Returns a client without a network. `respond(request)` returns the status, body and headers of each response. */
-export function inMemory(t, urls, respond) {
+export function inMemory(t, urls, respond, options = {}) {
   const send = async (request) => {
     const [status, body, headers = {}] = await respond(request);
     return { status, headers, text: JSON.stringify(body) };
   };
-  return withTransport(t, urls, { send, close() {} });
+  return withTransport(t, urls, { send, close() {} }, options);
 }
 
 /** Starts a cluster of one node. `access` holds the CLI options that reach it. */

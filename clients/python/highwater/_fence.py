@@ -15,6 +15,7 @@ from ._protocol import CLUSTER_ID
 # The fence forgets the least recently leased sequences beyond this number, except those with an open handle.
 _SEQUENCES_MAX = 100_000
 _NO_ID = -1  # lower than every id
+_REPEAT_HINT = "repair the cause as docs/guide/clients.md#fenced-refills describes, and then restart"
 
 
 class _Cluster(NamedTuple):
@@ -30,7 +31,7 @@ class _History:
     def __init__(self, first: Grant) -> None:
         self.epoch = first.epoch  # of the latest grant
         self.highest = first.last
-        # Even a replayed or concurrent grant must exceed this id. A new epoch or a repeated id raises it.
+        # Even a replayed or concurrent grant must exceed this id. A new epoch raises it.
         self.floor = _NO_ID
         self.is_cached = first.cached
 
@@ -50,6 +51,9 @@ class Fence:
 
     It detects a cluster that was restored with too small an advance, and an old cluster that still runs alongside its
     restored copy. The responses to concurrent leases may arrive in any order.
+
+    A grant that repeats ids fences its sequence permanently. Each rejected grant raises the cluster's mark, so a retry
+    would soon pass the comparison with ids that other workers hold.
     """
 
     def __init__(self, cluster_id: str | None, open_sequences: Container[str]) -> None:
@@ -64,6 +68,7 @@ class Fence:
         self._latest: _Cluster | None = None  # the cluster with the highest epoch
         self._histories: OrderedDict[str, _History] = OrderedDict()  # the least recently leased first
         self._open_sequences = open_sequences
+        self._repeats: dict[str, str] = {}  # the error message of each fenced sequence, which is never forgotten
 
     def cluster(self) -> str | None:
         """Returns the id of the pinned or current cluster, or None if the client knows none yet."""
@@ -73,6 +78,14 @@ class Fence:
     def highest(self, sequence: str) -> int | None:
         history = self._histories.get(sequence)
         return None if history is None else history.highest
+
+    def is_fenced(self, sequence: str) -> bool:
+        return sequence in self._repeats
+
+    def require_unfenced(self, sequence: str) -> None:
+        """Raises `Fenced` if a grant of the sequence has ever repeated ids."""
+        if self.is_fenced(sequence):
+            raise Fenced(self._repeats[sequence])
 
     def is_cached(self, sequence: str) -> bool:
         history = self._histories.get(sequence)
@@ -110,21 +123,29 @@ class Fence:
                 raise Fenced(f"{node} must not be used: {reason}; {FENCED_HINT}")
             self._latest = _Cluster(epoch, cluster)
 
-    def admit(self, grant: Grant, highest_when_sent: int | None) -> None:
-        """Records the grant, or raises `Fenced`. It must exceed `highest_when_sent` and the sequence's floor."""
+    def admit(self, grant: Grant, highest_when_sent: int | None, *, is_replay: bool) -> None:
+        """Records the grant, or raises `Fenced`. It must exceed `highest_when_sent` and the sequence's floor.
+
+        A replay of the caller's key may be older than other grants. It need only exceed the floor, and never fences.
+        """
         rejected = f"{grant.first} to {grant.last} of {grant.sequence} must not be used"
         with self.lock:
+            self.require_unfenced(grant.sequence)
             reason = self.rejection_reason(grant.epoch, grant.cluster)
             if reason:
                 raise Fenced(f"{rejected}: {reason}; {FENCED_HINT}")
             history = self._histories.get(grant.sequence) or _History(grant)
-            required = max(history.floor_in(grant.epoch), _NO_ID if highest_when_sent is None else highest_when_sent)
+            required = history.floor_in(grant.epoch)
+            if highest_when_sent is not None and not is_replay:
+                required = max(required, highest_when_sent)
             if grant.first <= required:
-                history.floor = required  # the cluster has stored the range under its key, and would replay it
                 cause = "a restore advanced the sequence too little, or the nodes' disks were rolled back"
-                error = Fenced(f"{rejected}: {required} was already granted, so {cause}; {FENCED_HINT}")
-                error._repeats_ids = True
-                raise error
+                problem = f"{rejected}: {required} was already granted, so {cause}"
+                if is_replay:
+                    raise Fenced(f"{problem}; {FENCED_HINT}")
+                effect = f"this client rejects every further lease of {grant.sequence}"
+                self._repeats[grant.sequence] = f"{problem}; {effect}: {_REPEAT_HINT}"
+                raise Fenced(self._repeats[grant.sequence])
             self._latest = _Cluster(grant.epoch, grant.cluster)
             history.record(grant)
             self._histories[grant.sequence] = history

@@ -97,7 +97,7 @@ class ExpiringSupply(Supply):
         if call.assigned and (self._arrived_expired or self._sizer.is_quiet):
             return None
         is_old = now() >= self._renew_at
-        if is_old and not (self._unreported or self._live_refill()):
+        if is_old and not self._live_refill():
             return self._prefetch(source, Plan(Kind.RANGE))
         self.buffer.fast_until = min(self.buffer.next_expiry, math.inf if is_old else self._renew_at)
         return super()._refill_ahead(source, call)

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from . import Grant, Refused, Unavailable, UnknownOutcome
+from ._fence import Fence
 from ._fork import ForkDetector
 from ._log import log
 from ._protocol import Refill, quota_limit
@@ -20,6 +21,7 @@ class Source(NamedTuple):
     """The parts of a client that a supply uses. Each copy of a client has its own, and they share one supply."""
 
     fork: ForkDetector
+    fence: Fence
     scheduler: Scheduler
     slots: Slots
     deadline: Callable[[], float]  # returns the seconds that a call may take, which the application may change

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from . import MAY_PASS, Closed, Fenced, HighwaterError, Refused, Unavailable, _constants
 from ._buffer import Buffer, locked
 from ._cause import Cause
-from ._log import flush_deferred, in_handler, log, wait_for_handlers, wait_in_child
+from ._log import flush_deferred, log, wait_for_handlers, wait_in_child
 from ._protocol import TIMEOUT_HINT, Refill
 from ._reserve import Kind, Plan, Reserve
 from ._reserve_log import Limit, ReserveLog, Shortfall
@@ -85,9 +85,6 @@ class Supply:
 
     def after_fork(self) -> None:
         self.buffer = self._buffer_type()
-        # The error of a refill that repeated ids, until a caller receives it. It stops refills: each rejected grant
-        # raises the cluster's mark, so a silent retry would soon pass the fence with ids that other workers hold.
-        self._unreported: Fenced | None = None
         self._reset_refills()
 
     def _reset_refills(self) -> None:
@@ -108,7 +105,7 @@ class Supply:
         flush_deferred()
         step = self._run_step(source, Call(1, 0.0, is_closed), waits=False)
         # With a `max_age` of 0, a poll starts no refill, so it would repeat an outdated error indefinitely.
-        if step.failure and (self.max_age or step.failure is self._unreported):
+        if step.failure and self.max_age:
             raise self._note_raised(step.failure).with_traceback(None)
         return step.taken[0] if step.taken else None
 
@@ -171,9 +168,6 @@ class Supply:
 
     def _note_raised(self, error: BaseException) -> BaseException:
         self._failure_raised = True
-        # An error that a log handler receives never reaches the application.
-        if error is self._unreported and not in_handler.get():
-            self._unreported = None
         return error
 
     def _run_step(self, source: Source, call: Call, waits: bool) -> _Step:
@@ -193,15 +187,16 @@ class Supply:
     def _step(self, source: Source, call: Call, waits: bool) -> _Step:
         if call.is_closed():
             raise Closed(f"sequence {self.name} is closed: call Client.sequence() for a new handle")
+        if source.fence.is_fenced(self.name):
+            self.buffer.clear()  # the thread that found the repeat may not have dropped the ids yet
+            source.fence.require_unfenced(self.name)
         taken = self._take(call, waits)
         if taken and self.buffer.used >= self._reserve.next_check:
             self._reserve.check(now(), self.buffer.used)
         if taken or not waits:
             created = self._refill_ahead(source, call)
-            failure = self._unreported or self._failure
+            failure = self._failure
             return _Step(taken, created, None, None if taken or isinstance(failure, MAY_PASS) else failure)
-        if self._unreported:
-            return _Step([], failure=self._unreported)
         joined = self._live_refill()
         created = None if joined else self._create_range(source, call.count - self.buffer.left)
         self._demand += call.count
@@ -235,7 +230,7 @@ class Supply:
             # A batch moves the position but not the cursor's stop, so an open cursor stays valid.
             if not self.buffer.is_cursor_open:
                 self._open_fast_path(left - self._reserve.threshold - lead - 1)
-        elif self._unreported or self._live_refill():
+        elif self._live_refill():
             self._open_fast_path(_FAST_PATH_IDS_MAX)
         else:
             return self._prefetch(source, plan)
@@ -326,7 +321,7 @@ class Supply:
     def _plan_without_call(self) -> tuple[Source, Task[None]] | None:
         source = self._source  # a close, a discard or a fork drops it
         # A waiting caller plans the next refill when it has taken its ids.
-        if source is None or self._live_refill() or self._demand or self._unreported:
+        if source is None or self._live_refill() or self._demand:
             return None
         plan = self._reserve.plan(self.buffer.left, self._sizer.lead)
         refill = None if plan.kind is Kind.NONE else self._prefetch(source, plan)
@@ -362,9 +357,6 @@ class Supply:
     def _accept_grant(self, refill: Task[None], ids: range, expires: Instant) -> bool:
         """Returns False if the refill was discarded, replaced, or inherited from the parent process."""
         if self._refill is not refill:
-            return False
-        if self._unreported:  # a discarded refill has repeated ids while this one was in flight
-            self._refill = None
             return False
         self._add(ids, expires)
         self._backlog = self._demand - self.buffer.left
@@ -451,7 +443,9 @@ class Supply:
 
     def _fail(self, source: Source, refill: Task[None], error: Exception, began: float) -> None:
         source.fork.check()
-        left = self._record_failure(refill, error)
+        # A repeat has replaced this refill and emptied the buffer, but it must still be logged.
+        is_repeat = isinstance(error, Fenced) and source.fence.is_fenced(self.name)
+        left = 0 if is_repeat else self._record_failure(refill, error)
         if left is None:
             return
         if began >= self._warn_after:
@@ -463,14 +457,6 @@ class Supply:
     @locked
     def _record_failure(self, refill: Task[None], error: Exception) -> int | None:
         """Returns the number of buffered ids, or None if the refill is no longer the current one."""
-        if isinstance(error, Fenced) and error._repeats_ids:
-            self._unreported = error
-            # A later refill may have passed the fence only because this one raised the mark.
-            is_overtaken = self._refill is not refill
-            # The cluster is about to grant the ids of a reserve again, so the error must not wait until they are used.
-            if is_overtaken or self.reserve_seconds:
-                self.buffer.clear()
-                self._reserve.record_failure()  # the dropped ids are not demand
         if not self._end_without_ids(refill):
             return None
         self._refill_after = now() + jitter(_constants.REFILL_PAUSE)

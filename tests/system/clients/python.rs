@@ -55,8 +55,7 @@ async fn unit_test_files_after_i_pass() {
 
 #[tokio::test]
 async fn tests_of_release_0_1_0_pass() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/0.1.0");
-    assert_unit_tests_pass(folder, "test_*.py").await;
+    assert_unit_tests_pass(TESTS, "test_release_0_1_0.py").await;
 }
 
 #[tokio::test]

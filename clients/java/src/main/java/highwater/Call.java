@@ -110,7 +110,7 @@ final class Call {
     /** Returns the error of a call without a success. */
     HighwaterException error() {
         if (rejection != null && rejection.isOtherCluster()) {
-            return new Fenced(rejection.describe(), false);
+            return new Fenced(rejection.describe());
         }
         Reply applied = anyUnknown();
         if (applied == null) {

@@ -3,10 +3,14 @@ package highwater;
 import highwater.HighwaterException.Fenced;
 import java.util.LinkedHashMap;
 import java.util.Map;
+import java.util.concurrent.ConcurrentHashMap;
 
 /**
  * Rejects grants that contradict earlier ones. They come from a cluster that was restored with too small an advance,
  * or from an old cluster that still runs alongside its successor.
+ *
+ * <p>A grant that repeats ids fences its sequence permanently. Each rejected grant raises the cluster's mark, so a
+ * retry would soon pass the comparison with ids that other workers hold.
  */
 final class Fence {
     /** Lower than every id. */
@@ -15,8 +19,10 @@ final class Fence {
     private static final int SEQUENCES_MAX = 100_000;
     /** The advice for every sign that ids may repeat. The fix depends on what happened to the cluster. */
     static final String HINT = "stop taking ids, and follow docs/guide/clients.md#fenced-refills";
+    private static final String REPEAT_HINT =
+            "repair the cause as docs/guide/clients.md#fenced-refills describes, and then restart";
 
-    /** Even a replayed or concurrent grant must exceed {@code floor}. A restore or a duplicate grant raises it. */
+    /** Even a replayed or concurrent grant must exceed {@code floor}. A restore raises it. */
     record History(String cluster, long highest, long floor, boolean cached) {
         static final History NONE = new History("", NO_ID, NO_ID, false);
     }
@@ -24,11 +30,19 @@ final class Fence {
     /** The only cluster to use, or null. */
     final String pinned;
     private final Map<String, History> sequences = new LinkedHashMap<>(16, 0.75f, true);
+    /** The error message of each fenced sequence, which is never forgotten. A read takes no lock. */
+    private final Map<String, String> repeats = new ConcurrentHashMap<>();
     private String currentCluster;
     private long currentEpoch;
 
     Fence(String pinned) {
         this.pinned = pinned;
+    }
+
+    /** Returns the error of a sequence that has ever repeated ids, and otherwise null. */
+    Fenced repeat(String sequence) {
+        String message = repeats.get(sequence);
+        return message == null ? null : new Fenced(message);
     }
 
     synchronized History history(String sequence) {
@@ -77,7 +91,7 @@ final class Fence {
         }
         String conflict = conflict(cluster, epoch);
         if (conflict != null) {
-            throw new Fenced(node + " must not be used: " + conflict + "; " + HINT, false);
+            throw new Fenced(node + " must not be used: " + conflict + "; " + HINT);
         }
         currentCluster = cluster;
         currentEpoch = epoch;
@@ -87,20 +101,41 @@ final class Fence {
      * Records the grant, or throws. {@code highestWhenSent} is the highest id known when the lease was sent, because
      * responses to concurrent leases may arrive in any order.
      */
-    synchronized void accept(Grant grant, long highestWhenSent) {
+    void accept(Grant grant, long highestWhenSent) {
+        admit(grant, highestWhenSent, false);
+    }
+
+    /**
+     * Records a replay of the caller's key, or throws. It may be older than other grants, so it need only exceed the
+     * floor, and never fences the sequence.
+     */
+    void acceptReplay(Grant grant) {
+        admit(grant, NO_ID, true);
+    }
+
+    private synchronized void admit(Grant grant, long highestWhenSent, boolean isReplay) {
         String name = grant.sequence();
+        Fenced repeat = repeat(name);
+        if (repeat != null) {
+            throw repeat;
+        }
         String conflict = conflict(grant.cluster(), grant.epoch());
         if (conflict != null) {
-            throw fenced(grant, conflict, false);
+            throw new Fenced(describe(grant, conflict, HINT));
         }
         History old = history(name);
         // A restore drops all idempotency keys, so even a replay must be above every id of the old cluster.
         long floor = old.cluster.equals(grant.cluster()) ? old.floor : old.highest;
         long required = Math.max(floor, highestWhenSent);
         if (grant.first() <= required) {
-            sequences.replace(name, new History(old.cluster, old.highest, required, old.cached));
             String cause = "the cluster was rolled back, or restored with too small an advance";
-            throw fenced(grant, required + " was already granted, so " + cause, true);
+            String reason = required + " was already granted, so " + cause;
+            if (isReplay) {
+                throw new Fenced(describe(grant, reason, HINT));
+            }
+            String hint = "this client rejects every further lease of " + name + ": " + REPEAT_HINT;
+            repeats.put(name, describe(grant, reason, hint));
+            throw repeat(name);
         }
         currentCluster = grant.cluster();
         currentEpoch = grant.epoch();
@@ -110,8 +145,8 @@ final class Fence {
         }
     }
 
-    private static Fenced fenced(Grant grant, String reason, boolean repeatsIds) {
+    private static String describe(Grant grant, String reason, String hint) {
         String ids = grant.first() + " to " + grant.last() + " of " + grant.sequence();
-        return new Fenced(ids + " must not be used: " + reason + "; " + HINT, repeatsIds);
+        return ids + " must not be used: " + reason + "; " + hint;
     }
 }

@@ -67,7 +67,7 @@ public final class HighwaterClient implements AutoCloseable {
         var otherCluster = new OtherCluster(sender, resolver, nodes, fence, builder.timing);
         var topology = new Topology(nodes, resolver, sender, otherCluster, fence, builder.timing, this::dropBuffers);
         caller = new Caller(nodes, resolver, sender, otherCluster, topology, builder.timing);
-        leases = new Leases(caller, fence, topology);
+        leases = new Leases(caller, fence, topology, this::dropBuffer);
     }
 
     /** Returns a builder whose defaults come from the {@code HIGHWATER_} environment variables. */

@@ -111,16 +111,15 @@ public abstract sealed class HighwaterException extends RuntimeException impleme
         }
     }
 
-    /** A node belongs to another cluster, or to one restored with too small an advance. Stop taking ids. */
+    /**
+     * A node belongs to another cluster, or to one restored with too small an advance. Stop taking ids. After a grant
+     * that repeats ids, the client returns no further id of that sequence. Repair the cause, and then restart.
+     */
     public static final class Fenced extends HighwaterException {
         private static final long serialVersionUID = 1;
 
-        /** Whether a grant was not above the client's earlier grants. */
-        final boolean repeatsIds;
-
-        Fenced(String message, boolean repeatsIds) {
+        Fenced(String message) {
             super(message, Outcome.UNKNOWN, null);
-            this.repeatsIds = repeatsIds;
         }
     }
 

@@ -1,5 +1,6 @@
 package highwater;
 
+import highwater.HighwaterException.Fenced;
 import highwater.HighwaterException.Overflow;
 import highwater.HighwaterException.Refused;
 import highwater.HighwaterException.UnknownOutcome;
@@ -31,15 +32,22 @@ final class Leases {
     private final Caller caller;
     private final Fence fence;
     private final Topology topology;
+    private final Consumer<String> dropBuffer;
 
-    Leases(Caller caller, Fence fence, Topology topology) {
+    Leases(Caller caller, Fence fence, Topology topology, Consumer<String> dropBuffer) {
         this.caller = caller;
         this.fence = fence;
         this.topology = topology;
+        this.dropBuffer = dropBuffer;
     }
 
     static String path(String name) {
         return "/v1/sequences/" + name;
+    }
+
+    /** Returns the error of a sequence that has ever repeated ids, and otherwise null. */
+    Fenced repeat(String name) {
+        return fence.repeat(name);
     }
 
     /** Leases exactly {@code count} ids. The caller's {@code key} may be null. */
@@ -110,17 +118,29 @@ final class Leases {
     private Grant lease(Call call, String name, int count, boolean hasOwnKey) {
         Fence.History history = fence.history(name);
         try {
+            Fenced repeat = repeat(name);
+            if (repeat != null) {
+                throw repeat;
+            }
             return caller.call(call, reply -> {
                 Grant grant = parse(reply.body(), name, count);
                 // A grant from a restored or foreign cluster means that some nodes must be excluded.
                 if (fence.usesOtherThan(grant.cluster())) {
                     topology.repeatCheck();
                 }
-                // The caller's own key may replay a range that is older than this client's other grants.
-                boolean isOwnReplay = hasOwnKey && reply.headers().containsKey("idempotency-replayed");
-                fence.accept(grant, isOwnReplay ? Fence.NO_ID : history.highest());
+                if (hasOwnKey && reply.headers().containsKey("idempotency-replayed")) {
+                    fence.acceptReplay(grant);
+                } else {
+                    fence.accept(grant, history.highest());
+                }
                 return grant;
             });
+        } catch (Fenced error) {
+            // No caller learns of a repeat while the handle still has ids of that sequence.
+            if (repeat(name) != null) {
+                dropBuffer.accept(name);
+            }
+            throw error;
         } catch (Refused error) {
             // A cluster never forgets a sequence, so this error comes from another cluster.
             if (history != Fence.History.NONE && error.isRefusal("unknown_sequence")) {

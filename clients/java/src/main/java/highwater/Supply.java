@@ -91,11 +91,6 @@ final class Supply {
     private HighwaterException failure;
     /** The most informative error response since the last refill that succeeded, or null. */
     private Reply errorResponse;
-    /**
-     * The error of a refill that repeated ids, until a caller receives it. It stops refills: each rejected grant raises
-     * the cluster's mark, so a silent retry would soon pass the fence with ids that other workers hold.
-     */
-    private Fenced unreported;
     private boolean closed;
 
     Supply(String name, Sizer.Bounds bounds, MaxAge maxAge, Reserve reserve, Leases leases, long deadline,
@@ -239,8 +234,11 @@ final class Supply {
         if (isRefilling || closed) {
             return;
         }
-        if (unreported != null) {
-            report();
+        Fenced repeat = leases.repeat(name);
+        if (repeat != null) {
+            // The thread that found the repeat may not have dropped the ids yet.
+            buffer.clear();
+            serve(waiter -> repeat);
             return;
         }
         boolean needsSlot = reserve.duration > 0 && waiters.isEmpty() && buffer.size() > lead;
@@ -349,11 +347,6 @@ final class Supply {
                 return;
             }
             isRefilling = false;
-            // A discarded refill has repeated ids while this one was in flight.
-            if (unreported != null) {
-                report();
-                return;
-            }
             applyResult.run();
             // If each call leaves the buffer low, calls would start only ranges, and never build the reserve.
             if (!waiters.isEmpty() || (reserve.duration > 0 && rejection == null)) {
@@ -374,7 +367,8 @@ final class Supply {
             isUnnoticed.set(number == refills && waiters.isEmpty());
             fail(number, cause);
         });
-        if (isUnnoticed.get()) {
+        // A repeat replaces the refill that finds it, but must still be logged.
+        if (isUnnoticed.get() || error instanceof Fenced && leases.repeat(name) != null) {
             log.warn("cannot refill sequence " + name + ": " + cause.getMessage());
         }
     }
@@ -412,17 +406,6 @@ final class Supply {
     }
 
     private void fail(long number, HighwaterException error) {
-        if (error instanceof Fenced fenced && fenced.repeatsIds) {
-            unreported = fenced;
-            // A later refill may have passed the fence only because this one raised the mark.
-            if (number != refills) {
-                buffer.clear();
-            }
-            // The cluster is about to grant a reserve's ids again, so the error must not wait until they are used.
-            if (reserve.duration > 0) {
-                buffer.clear();
-            }
-        }
         if (number != refills) {
             return;
         }
@@ -434,22 +417,9 @@ final class Supply {
         if (error.isRefusal("retired")) {
             buffer.clear();
         }
-        if (unreported != null) {
-            report();
-            return;
-        }
         // A caller that arrived during this refill gets another one, because the error may predate its call.
         serve(waiter -> waiter.refillsBefore < number || error instanceof Fenced ? error : null);
         refillForWaiters();
-    }
-
-    /** Rejects the waiting callers that lack ids. If there are none, the error stays unreported. */
-    private void report() {
-        Fenced error = unreported;
-        serve(waiter -> {
-            unreported = null;
-            return error;
-        });
     }
 
     /** Serves callers in order. One that lacks ids is rejected with its error, or stops the pass if that is null. */

@@ -211,6 +211,6 @@ final class Topology {
         String list = candidates.stream()
                 .map(one -> one.node() + " is in " + one.cluster() + " (epoch " + one.epoch() + ")")
                 .collect(Collectors.joining(", "));
-        throw new Fenced("the nodes belong to different clusters: " + list + "; " + Fence.HINT, false);
+        throw new Fenced("the nodes belong to different clusters: " + list + "; " + Fence.HINT);
     }
 }
