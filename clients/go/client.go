@@ -52,7 +52,7 @@ func newClient(config Config, newTransport func(*resolver, Config) (transport, *
 	if err != nil {
 		return nil, err
 	}
-	nodes, err := newNodeList(config.URLs)
+	nodes, err := newNodeList(config)
 	if err != nil {
 		return nil, err
 	}

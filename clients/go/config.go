@@ -33,7 +33,8 @@ var durationUnits = map[string]time.Duration{
 // Config configures a [Client]. Every field is optional.
 type Config struct {
 	// URLs lists some or all nodes of one cluster. The default is the comma-separated list in
-	// HIGHWATER_URL, or else http://127.0.0.1:7101.
+	// HIGHWATER_URL, or else http://127.0.0.1:7101. An address without a scheme means https:// if a
+	// token, a CA or TLSConfig is set, except on loopback.
 	URLs []string
 	// Timeout limits each call, including its retries, to between 50 ms and 60 s. A context can
 	// only shorten a call. The default is 5 s.
@@ -82,6 +83,10 @@ func Age(limit time.Duration) *time.Duration { return &limit }
 
 // Outage returns a value for [Config.Reserve] or [SequenceOptions.Reserve].
 func Outage(length time.Duration) *time.Duration { return &length }
+
+func (c Config) hasCredentials() bool {
+	return c.Token != "" || c.TokenFile != "" || c.CAFile != "" || c.TLSConfig != nil
+}
 
 func (c Config) hasRootCAs() bool { return c.TLSConfig != nil && c.TLSConfig.RootCAs != nil }
 

@@ -24,7 +24,7 @@ func (t *topology) learnMembers(view clusterView) {
 	}
 	var members []string
 	for _, member := range view.Members {
-		node, ok := memberURL(t.nodes.configured, member.API)
+		node, ok := t.nodes.memberURL(member.API)
 		if !ok {
 			continue
 		}
@@ -46,10 +46,15 @@ func (t *topology) isNodeAt(node string, id number) bool {
 }
 
 // memberURL returns a member's URL, unless its address would not lead to it from this machine.
-func memberURL(configured []string, address string) (string, bool) {
-	scheme, _, _ := strings.Cut(configured[0], "://")
-	node, ok := parseNodeURL(scheme + "://" + address)
-	return node, ok && !hostIP(node).IsUnspecified() && (!isLoopback(node) || some(configured, isLoopback))
+func (l *nodeList) memberURL(address string) (string, bool) {
+	if strings.Contains(address, "://") {
+		return "", false
+	}
+	if usesTLS(l.configured[0]) {
+		address = "https://" + address
+	}
+	node, ok := l.parse(address)
+	return node, ok && !hostIP(node).IsUnspecified() && (!isLoopback(node) || some(l.configured, isLoopback))
 }
 
 func isLoopback(node string) bool { return hostIP(node).IsLoopback() }

@@ -47,6 +47,9 @@ func usesTLS(node string) bool { return strings.HasPrefix(node, "https:") }
 // nodeList holds the configured and the discovered nodes, and the order in which to try them.
 type nodeList struct {
 	configured []string
+	// defaultsToTLS is whether an address without a scheme means HTTPS, except on loopback. A client
+	// with a token or a CA uses plain HTTP only there, or if the user has written http://.
+	defaultsToTLS bool
 
 	mu sync.Mutex
 	// order has all nodes, the preferred one first. It is replaced, never modified.
@@ -55,20 +58,32 @@ type nodeList struct {
 	excluded []string
 }
 
-func newNodeList(urls []string) (*nodeList, *Error) {
+func newNodeList(config Config) (*nodeList, *Error) {
+	urls := config.URLs
 	if len(urls) < 1 || len(urls) > nodesMax {
 		return nil, newError(ErrInvalid, "got %d node URLs; use 1 to %d, such as %s", len(urls), nodesMax, defaultURL)
 	}
-	var configured []string
+	lacksHTTP := func(text string) bool { return !strings.HasPrefix(strings.ToLower(strings.TrimSpace(text)), "http://") }
+	l := &nodeList{defaultsToTLS: config.hasCredentials() && some(urls, lacksHTTP)}
 	for _, text := range urls {
-		node, ok := parseNodeURL(text)
+		node, ok := l.parse(text)
 		if !ok {
 			shown := userInfoPattern.ReplaceAllString(text, "$1***@")
 			return nil, newError(ErrInvalid, "%q is not a valid node URL; use http://host:port or https://host:port", shown)
 		}
-		configured = union(configured, []string{node})
+		l.configured = union(l.configured, []string{node})
 	}
-	return &nodeList{configured: configured, order: configured}, nil
+	l.order = l.configured
+	return l, nil
+}
+
+// parse normalizes a URL, and chooses the scheme if it has none.
+func (l *nodeList) parse(text string) (string, bool) {
+	node, ok := parseNodeURL(text)
+	if ok && l.defaultsToTLS && !strings.Contains(text, "://") && !isLoopback(node) {
+		return parseNodeURL("https://" + strings.TrimSpace(text))
+	}
+	return node, ok
 }
 
 // union returns a new list with the nodes of both lists, in order and without duplicates.

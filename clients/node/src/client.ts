@@ -59,14 +59,16 @@ function fromEnvironment(options: InternalOptions, name: string): string | undef
   return options[TRANSPORT] ? undefined : process.env[name] || undefined;
 }
 
-function createSender(nodes: Nodes, fence: Fence, options: InternalOptions, deadlineMs: number): Sender {
-  const fake = options[TRANSPORT];
+function readCredentials(options: InternalOptions): { token: Token; caPath: string | undefined } {
   const defaultTokenFile = options.token === undefined ? fromEnvironment(options, "HIGHWATER_TOKEN_FILE") : undefined;
   const token = new Token(options.token, checkPath("tokenFile", options.tokenFile) ?? defaultTokenFile);
   const caPath = checkPath("caFile", options.caFile) ?? fromEnvironment(options, "HIGHWATER_CA_CERT");
+  return { token, caPath };
+}
+
+function createTransport(nodes: Nodes, caPath: string | undefined): Transport {
   const usesTls = nodes.configured.some((node) => node.startsWith("https:"));
-  const transport = fake ?? new HttpTransport(usesTls && caPath !== undefined ? new CaFile(caPath) : undefined);
-  return new Sender(transport, token, deadlineMs, () => fence.expected);
+  return new HttpTransport(usesTls && caPath !== undefined ? new CaFile(caPath) : undefined);
 }
 
 /** A client of one cluster. One is enough for a process. It connects on its first call. */
@@ -82,10 +84,15 @@ export class Client {
   readonly #calls = new Set<Promise<unknown>>();
   #closed = false;
 
-  /** `urls` is an array or a comma-separated list. It defaults to `HIGHWATER_URL`, then to `http://127.0.0.1:7101`. */
+  /**
+   * `urls` is an array or a comma-separated list. It defaults to `HIGHWATER_URL`, then to `http://127.0.0.1:7101`.
+   * An address without a scheme means `https://` if a token or a CA is set, except on loopback.
+   */
   constructor(urls?: string | readonly string[], options: ClientOptions = {}) {
-    const nodes = new Nodes(urls === undefined ? (process.env.HIGHWATER_URL ?? DEFAULT_URL) : urls);
     checkOptions(options, CLIENT_OPTIONS);
+    const { token, caPath } = readCredentials(options);
+    const hasCredentials = token.secret !== undefined || caPath !== undefined;
+    const nodes = new Nodes(urls === undefined ? (process.env.HIGHWATER_URL ?? DEFAULT_URL) : urls, hasCredentials);
     const { deadlineMs: deadline = 5_000, onRefillError } = options;
     const { clusterId = fromEnvironment(options, "HIGHWATER_CLUSTER_ID") } = options;
     const deadlineMs = checkDeadline(deadline);
@@ -96,7 +103,8 @@ export class Client {
     const { reserveMs = parseReserve(fromEnvironment(options, "HIGHWATER_RESERVE") ?? "0") } = options;
     this.#bounds = toBounds(options, { ...DEFAULT_BOUNDS, reserveMs });
     this.#fence = new Fence(clusterId === undefined ? undefined : checkClusterId(clusterId));
-    this.#sender = createSender(nodes, this.#fence, options, deadlineMs);
+    const transport = (options as InternalOptions)[TRANSPORT] ?? createTransport(nodes, caPath);
+    this.#sender = new Sender(transport, token, deadlineMs, () => this.#fence.expected);
     const otherCluster = new OtherCluster(this.#sender, nodes, this.#fence);
     const topology = new Topology(nodes, this.#sender, otherCluster, this.#fence, deadlineMs, () => {
       for (const name of this.#handles.keys()) this.#dropBuffer(name);

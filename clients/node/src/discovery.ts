@@ -2,19 +2,14 @@
 
 import type { Sender } from "./attempt.js";
 import { isObject, type JsonObject } from "./json.js";
-import { type Nodes, parseNodeUrl } from "./nodes.js";
+import { isLoopback, type Nodes } from "./nodes.js";
 
 /** The probe runs in the background, so it may take longer than a short deadline. */
 const PROBE_TIMEOUT_MIN_MS = 2_000;
 
-function isLoopback(node: string): boolean {
-  return /^(localhost|127\.\d+\.\d+\.\d+|\[::1\])$/.test(new URL(node).hostname);
-}
-
 /** Returns the URL of a member, unless its address would not lead to it from this machine. */
 function memberUrl(nodes: Nodes, member: JsonObject): string | undefined {
-  const scheme = nodes.configured[0]?.startsWith("https:") ? "https" : "http";
-  const url = typeof member.api === "string" ? parseNodeUrl(`${scheme}://${member.api}`) : undefined;
+  const url = typeof member.api === "string" ? nodes.urlOf(member.api) : undefined;
   if (url === undefined || ["0.0.0.0", "[::]"].includes(new URL(url).hostname)) return undefined;
   return !isLoopback(url) || nodes.configured.some(isLoopback) ? url : undefined;
 }

@@ -5,7 +5,7 @@ import { inspect } from "node:util";
 const NODES_MAX = 64;
 
 /** Normalizes a node URL. `host:port` means HTTP, and the URL of a reverse proxy may have a path prefix. */
-export function parseNodeUrl(text: string): string | undefined {
+function parseNodeUrl(text: string): string | undefined {
   const hasScheme = text.includes("://");
   if (/[\s?#@\\,]/.test(text) || (hasScheme && !/^https?:\/\/[^/]/i.test(text))) return undefined;
   let url: URL;
@@ -21,8 +21,19 @@ export function parseNodeUrl(text: string): string | undefined {
   return isValidPath && url.port !== "0" && !/^\d+$/.test(text) ? url.origin + prefix : undefined;
 }
 
-function checkNodeUrl(text: unknown): string {
-  const url = typeof text === "string" ? parseNodeUrl(text.trim()) : undefined;
+export function isLoopback(node: string): boolean {
+  return /^(localhost|127\.\d+\.\d+\.\d+|\[::1\])$/.test(new URL(node).hostname);
+}
+
+/** Normalizes a node URL. With `defaultsToTls`, an address without a scheme means HTTPS, except on loopback. */
+function completeNodeUrl(text: string, defaultsToTls: boolean): string | undefined {
+  const url = parseNodeUrl(text);
+  if (url === undefined || text.includes("://")) return url;
+  return defaultsToTls && !isLoopback(url) ? parseNodeUrl(`https://${text}`) : url;
+}
+
+function checkNodeUrl(text: unknown, defaultsToTls: boolean): string {
+  const url = typeof text === "string" ? completeNodeUrl(text.trim(), defaultsToTls) : undefined;
   if (url !== undefined) return url;
   const shown = typeof text === "string" ? inspect(text.replace(/[^/]*@/, "***@")) : `a value of type ${typeof text}`;
   throw new TypeError(`${shown} is not a valid node URL: use http://host:port or https://host:port`);
@@ -30,10 +41,12 @@ function checkNodeUrl(text: unknown): string {
 
 export class Nodes {
   readonly configured: readonly string[];
+  /** A client with a token or a CA uses plain HTTP only on loopback, or if the user has written `http://`. */
+  readonly #defaultsToTls: boolean;
   #known: string[];
   #excluded: readonly string[] = [];
 
-  constructor(urls: unknown) {
+  constructor(urls: unknown, hasCredentials: boolean) {
     const list: unknown = typeof urls === "string" ? urls.split(",").filter((url) => url.trim() !== "") : urls;
     if (!Array.isArray(list)) {
       throw new TypeError("the node URLs must be a string or an array: pass options as the second argument");
@@ -41,8 +54,16 @@ export class Nodes {
     if (list.length < 1 || list.length > NODES_MAX) {
       throw new RangeError(`got ${list.length} node URLs: pass 1 to ${NODES_MAX}, such as http://127.0.0.1:7101`);
     }
-    this.configured = [...new Set(Array.from(list, checkNodeUrl))];
+    this.#defaultsToTls = hasCredentials && !list.every((url) => typeof url === "string" && /^\s*http:\/\//i.test(url));
+    this.configured = [...new Set(Array.from(list, (url) => checkNodeUrl(url, this.#defaultsToTls)))];
     this.#known = [...this.configured];
+  }
+
+  /** Returns the URL of a member's advertised address, if that is valid. */
+  urlOf(address: string): string | undefined {
+    if (address.includes("://")) return undefined;
+    if (this.configured[0]?.startsWith("https:")) return parseNodeUrl(`https://${address}`);
+    return completeNodeUrl(address, this.#defaultsToTls);
   }
 
   /** All nodes, the preferred one first. */

@@ -30,16 +30,33 @@ class Endpoint(NamedTuple):
         return cls(parts.hostname or "", parts.port or (443 if uses_tls else 80), uses_tls, parts.path)
 
 
-def parse_nodes(nodes: Iterable[str] | None) -> list[str]:
-    """Returns the normalized URLs. A string may hold several, separated by commas."""
-    if nodes is None:
-        nodes = os.environ.get("HIGHWATER_URL", _EXAMPLE)
-    if isinstance(nodes, str):
-        nodes = nodes.split(",")
-    urls = [parse_node(node.strip()) for node in nodes if node.strip()]
-    if not 1 <= len(urls) <= _constants.NODES_MAX:
-        raise ValueError(f"got {len(urls)} node URLs: pass 1 to {_constants.NODES_MAX}, such as {_EXAMPLE}")
-    return urls
+class NodeList:
+    """The URLs that the application has listed, and the scheme of each address that has none.
+
+    A client with a token or a CA uses plain HTTP only on loopback, or if the application has written http://.
+    """
+
+    def __init__(self, nodes: Iterable[str] | None, *, has_credentials: bool) -> None:
+        """A string may hold several URLs, separated by commas."""
+        if nodes is None:
+            nodes = os.environ.get("HIGHWATER_URL", _EXAMPLE)
+        if isinstance(nodes, str):
+            nodes = nodes.split(",")
+        texts = [node.strip() for node in nodes if node.strip()]
+        self._defaults_to_tls = has_credentials and not all(text.lower().startswith("http://") for text in texts)
+        self.urls = [parse_node(text) if "://" in text else self._complete(text) for text in texts]
+        if not 1 <= len(self.urls) <= _constants.NODES_MAX:
+            raise ValueError(f"got {len(self.urls)} node URLs: pass 1 to {_constants.NODES_MAX}, such as {_EXAMPLE}")
+
+    def member_url(self, address: str) -> str:
+        """Returns the URL of a member's advertised address."""
+        if "://" in address:
+            raise ValueError(f"{address!r} is not a valid member address")
+        return parse_node(f"https://{address}") if Endpoint.of(self.urls[0]).uses_tls else self._complete(address)
+
+    def _complete(self, address: str) -> str:
+        plain = parse_node(address)
+        return parse_node(f"https://{address}") if self._defaults_to_tls and scope(plain) != "loopback" else plain
 
 
 def parse_node(text: str) -> str:

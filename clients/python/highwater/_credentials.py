@@ -21,6 +21,11 @@ class Token:
         self.value = _read_token(self._file) if self._file else value and _validate(value)
         self._reread = Job("highwater-token", self._read)
 
+    @property
+    def is_set(self) -> bool:
+        """Whether the client has a token, or a file that is still empty and may receive one."""
+        return bool(self._file or self.value)
+
     async def reload(self, rejected: str | None, scheduler: Scheduler, until: float) -> bool:
         """Returns whether the token differs from the rejected one. If necessary, it waits for a read of the file."""
         began = now()
@@ -66,6 +71,10 @@ class TrustStore:
         self._file = file or os.environ.get("HIGHWATER_CA_CERT")
         self._loaded: _LoadedContext | None = None
         self._check = Job("highwater-ca", self.load)
+
+    @property
+    def has_file(self) -> bool:
+        return bool(self._file)
 
     def load(self) -> ssl.SSLContext:
         """Reads the file in the calling thread, unless it is unchanged."""

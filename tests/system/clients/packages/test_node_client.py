@@ -13,7 +13,20 @@ from tools import MODULES, RANGE_SIZES, ROOT, TSC, run
 # The files that start no node. Each class runs a part of the suite, so that it stays short.
 WITHOUT_NODES = {
     f"{name}.test.mjs"
-    for name in ("age", "buffer", "calls", "clock", "fence", "hedging", "input", "network", "reserve", "responses", "sizes")
+    for name in (
+        "age",
+        "buffer",
+        "calls",
+        "clock",
+        "fence",
+        "hedging",
+        "input",
+        "network",
+        "reserve",
+        "responses",
+        "schemes",
+        "sizes",
+    )
 }
 
 

@@ -48,14 +48,15 @@ public final class HighwaterClient implements AutoCloseable {
         refillThreads = builder.refillThreads;
         slots = new Slots(refillThreads, builder.slotTimer);
         log = new Log(refillThreads);
-        String url = builder.environment.getOrDefault("HIGHWATER_URL", "http://127.0.0.1:7101");
-        nodes = new Nodes(builder.urls == null ? List.of(url) : builder.urls);
         boolean hasToken = builder.token != null || builder.tokenFile != null;
         var token = new Token(builder.token, hasToken ? builder.tokenFile : builder.path("HIGHWATER_TOKEN_FILE"));
         if (builder.caFile != null && builder.sslContext != null) {
             throw new IllegalArgumentException("set either caFile or sslContext, not both");
         }
         Path caFile = builder.caFile == null ? builder.path("HIGHWATER_CA_CERT") : builder.caFile;
+        String url = builder.environment.getOrDefault("HIGHWATER_URL", "http://127.0.0.1:7101");
+        boolean hasCredentials = token.secret() != null || caFile != null || builder.sslContext != null;
+        nodes = new Nodes(builder.urls == null ? List.of(url) : builder.urls, hasCredentials);
         boolean usesCaFile = builder.sslContext == null && nodes.configured.stream().anyMatch(Node::usesTls);
         var trust = new Trust(usesCaFile ? caFile : null, builder.sslContext, builder.timing);
         String variable = builder.environment.getOrDefault("HIGHWATER_CLUSTER_ID", "");
@@ -272,7 +273,8 @@ public final class HighwaterClient implements AutoCloseable {
 
         /**
          * Sets the node URLs. Each argument may be a comma-separated list. The default is {@code HIGHWATER_URL}, and
-         * then {@code http://127.0.0.1:7101}.
+         * then {@code http://127.0.0.1:7101}. An address without a scheme means {@code https://} if a token, a CA or
+         * {@link #sslContext} is set, except on loopback.
          */
         public Builder nodes(String... urls) {
             return nodes(List.of(urls));

@@ -225,7 +225,8 @@ final class HttpTransport implements Transport {
                     + "and check that the node's certificate is current and lists this host";
         }
         if (error instanceof SSLException) {
-            return "check that the port serves TLS, and set sslContext if a proxy requires a client certificate";
+            return "use http:// if the node runs without TLS, "
+                    + "and set sslContext if a proxy requires a client certificate";
         }
         return "check that the node is running and that the URL has its API port and the right scheme";
     }

@@ -32,7 +32,8 @@ record Node(boolean usesTls, String host, int port, String prefix) {
     }
 
     boolean isLoopback() {
-        return host.matches("localhost|127\\.\\d+\\.\\d+\\.\\d+|\\[::1]");
+        // The JVM would look up a name such as 127.0.0.256.
+        return host.equals("localhost") || hasIpAddress() && host.matches("127\\..*|\\[[0:]*:0{0,3}1]");
     }
 
     @Override

@@ -11,12 +11,20 @@ final class Nodes {
     private static final long PROBE_TIMEOUT_MIN = 2_000;
 
     final List<Node> configured;
+    /**
+     * Whether an address without a scheme means HTTPS, except on loopback. A client with a token or a CA uses plain
+     * HTTP only there, or if the user has written {@code http://}.
+     */
+    private final boolean defaultsToTls;
     private final List<Node> known;
     private List<Node> excluded = List.of();
 
-    Nodes(List<String> urls) {
-        configured = urls.stream().flatMap(list -> Stream.of(list.split(","))).filter(url -> !url.isBlank())
-                .map(url -> Node.parse(url).orElseThrow(() -> new IllegalArgumentException(
+    Nodes(List<String> urls, boolean hasCredentials) {
+        List<String> texts = urls.stream().flatMap(list -> Stream.of(list.split(","))).filter(url -> !url.isBlank())
+                .map(String::strip).toList();
+        defaultsToTls = hasCredentials && !texts.stream().allMatch(url -> url.matches("(?i)http://.*"));
+        configured = texts.stream()
+                .map(url -> parse(url).orElseThrow(() -> new IllegalArgumentException(
                         "\"" + url.replaceAll("[^/]*@", "***@")
                                 + "\" is not a valid node URL: use http://host:port or https://host:port")))
                 .distinct().toList();
@@ -78,8 +86,21 @@ final class Nodes {
 
     /** Returns the URL of a member, unless its address would not lead to it from this machine. */
     private Optional<Node> address(Json member) {
-        return Node.parse((configured.get(0).usesTls() ? "https://" : "http://") + member.text("api"))
+        String api = member.text("api");
+        if (api.contains("://")) {
+            return Optional.empty();
+        }
+        return parse(configured.get(0).usesTls() ? "https://" + api : api)
                 .filter(node -> !List.of("0.0.0.0", "[::]").contains(node.host()))
                 .filter(node -> !node.isLoopback() || configured.stream().anyMatch(Node::isLoopback));
+    }
+
+    /** Parses a URL, and chooses the scheme if it has none. */
+    private Optional<Node> parse(String text) {
+        Optional<Node> node = Node.parse(text);
+        if (node.isEmpty() || text.contains("://")) {
+            return node;
+        }
+        return defaultsToTls && !node.get().isLoopback() ? Node.parse("https://" + text) : node;
     }
 }

@@ -68,7 +68,7 @@ class OtherClusterTest extends Support {
     }
 
     private Reply lease(Node... failed) {
-        var nodes = new Nodes(List.of(REFUSING.toString(), SECOND.toString()));
+        var nodes = new Nodes(List.of(REFUSING.toString(), SECOND.toString()), false);
         // Half of this deadline exceeds the timeout of a test, so a poll that waits for its limit fails the test.
         var timing = new Timing(10 * PATIENCE.toMillis(), 4 * PATIENCE.toMillis());
         Resolver.Dns dns =

@@ -116,7 +116,7 @@ class ResolverTest extends Support {
     }
 
     private void connect(Timing timing) {
-        nodes = new Nodes(List.of(node.toString()));
+        nodes = new Nodes(List.of(node.toString()), false);
         resolver = new Resolver(this::lookUp, nodes, fence, timing, this::nanos);
         sender = new Sender(new HttpTransport(new Trust(ca, null, timing), resolver, timing.deadline()), token);
         afterTest(sender::close);

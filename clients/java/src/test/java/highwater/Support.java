@@ -126,7 +126,7 @@ abstract class Support {
     static HttpTransport network(Resolver.Dns dns) {
         var timing = Timing.of(PATIENCE.toMillis());
         // The client knows no node of a test, so this transport never uses last addresses.
-        var resolver = new Resolver(dns, new Nodes(List.of("unused.invalid")), new Fence(null), timing,
+        var resolver = new Resolver(dns, new Nodes(List.of("unused.invalid"), false), new Fence(null), timing,
                 Background::nanos);
         return new HttpTransport(new Trust(null, null, timing), resolver, timing.deadline());
     }
