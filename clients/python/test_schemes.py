@@ -1,13 +1,14 @@
 """The scheme of an address that has none. Only the last test connects, to its own server."""
 
 import os
+import ssl
 import tempfile
 from http.client import HTTPMessage
 from unittest import mock
 
 import highwater
 import highwater.aio
-from highwater._protocol import Response
+from highwater._protocol import Response, last_address_failed
 from highwater._runtime import run_blocking
 from test_highwater import PATIENCE, Case, Reply, say
 
@@ -70,6 +71,11 @@ class Schemes(Case):
 
     def test_member_cannot_choose_its_scheme(self):
         self.assertEqual(self.learned("127.0.0.1:1", "http://member.invalid:1", token="secret"), [])
+
+    def test_slow_lookup_does_not_hide_the_hint_for_a_plain_node(self):
+        failure = last_address_failed("https://a.invalid:1", OSError("timed out"), ssl.SSLError("wrong version number"))
+
+        self.assertRegex(failure.hint, "use http://.*DNS")
 
     def test_redirect_is_not_followed(self):
         node = self.node()
