@@ -20,6 +20,8 @@ REQUEST_FAULTS = ("hang", "drop_request", "proxy_error")
 REPLY_FAULTS = ("drop_reply", "hold_reply", "kill_leader")
 # These hold the first reply back until a later request has reached a certain point.
 RACES = ("only_first_replies", "first_replies_last")
+# The first byte that a TLS client sends.
+TLS_HANDSHAKE = b"\x16"
 
 
 class Arrival(NamedTuple):
@@ -47,6 +49,7 @@ class Fault:
     after: Optional[str] = None
     status: int = 502
     retry_after: int = 0
+    location: Optional[str] = None
     first_node_hangs: bool = False
     fired: int = 0
     victim: Optional["Proxy"] = None
@@ -87,6 +90,8 @@ class Network:
         self.keeps_connections = False  # whether a connection to a node stays open as long as the client's
         self.tls: ssl.SSLContext | None = None
         self.routes: Counter[str] = Counter()  # the last path segment of each request
+        self.hosts: list[str] = []  # the Host header of each request
+        self.rejected_handshakes = 0  # attempts to use TLS at a proxy without it
         self.leases = []  # the key of each request, whether or not it was forwarded
         self.sequence_read = threading.Event()  # set by the first read of the sequence
         self.last_advance_key: str | None = None
@@ -245,6 +250,14 @@ class Handler(BaseHTTPRequestHandler):
             self.number = network.accepted
         self.node: http.client.HTTPConnection | None = None
 
+    def handle(self):
+        if self.rfile.peek(1).startswith(TLS_HANDSHAKE):
+            self.server.network.rejected_handshakes += 1
+            # A node without TLS responds in this way.
+            self.wfile.write(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n")
+        else:
+            super().handle()
+
     def finish(self):
         if self.node:
             self.node.close()
@@ -268,6 +281,7 @@ class Handler(BaseHTTPRequestHandler):
         route = self.path.partition("?")[0].rpartition("/")[2]
         with network.lock:
             network.routes[route] += 1
+            network.hosts.append(self.headers["Host"])
             if self.command == "GET" and "/v1/sequences/" in self.path:
                 network.sequence_read.set()
             if route == "advance":
@@ -290,7 +304,8 @@ class Handler(BaseHTTPRequestHandler):
             raise ConnectionAbortedError
         if fault := network.fire(REQUEST_FAULTS, proxy, route):
             if fault.kind == "proxy_error":
-                self.respond(fault.status, [("Retry-After", str(fault.retry_after))], b"")
+                header = ("Location", fault.location) if fault.location else ("Retry-After", str(fault.retry_after))
+                self.respond(fault.status, [header], b"")
                 return
             if fault.kind == "hang":
                 network.record_hang(self.connection, self.path)

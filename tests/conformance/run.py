@@ -49,6 +49,8 @@ class Scenario:
     dead_address: bool = False
     discovery: bool = False
     tls: bool = False
+    bare: bool | str = False
+    sends_token: bool = True
     old_nodes: bool = False
     leases_only: bool = False
     only: str | None = None

@@ -21,6 +21,7 @@ from ledger import Ledger
 from names import Names
 from nodes import PATIENCE, cli, wait_until
 from proxy import Fault, Network
+from scheme_steps import SchemeSteps
 
 DEADLINES_MS = {"endless": 60_000, "long": 30_000, "medium": 2_500, "short": 500}
 OUTCOMES = {"refused": "not_applied", "unavailable": "not_applied", "unknown": "unknown", "fenced": "unknown"}
@@ -71,6 +72,7 @@ class Run:
         self.network = Network(case, addresses, lambda: cluster.leader().kill(), host)
         self.addresses = Addresses(case, self.network, scenario)
         self.cluster_steps = ClusterSteps(self)
+        self.scheme_steps = SchemeSteps(self)
         self.dns = DnsSteps(self, DEADLINES_MS[scenario.deadline]) if scenario.dns else None
         self.ledger = Ledger(self.network.delivered)
         self.calls = []
@@ -108,8 +110,11 @@ class Run:
         if self.dns:
             command = [*self.dns.wrapper, *command]
             urls = self.dns.urls
+        if scenario.bare:
+            urls = self.scheme_steps.without_schemes(urls)
         driver = Driver(self.case, command, self.log)
-        settings = {"deadline_ms": DEADLINES_MS[scenario.deadline], "token_file": str(self.token_file)}
+        token_file = str(self.token_file) if scenario.sends_token else None
+        settings = {"deadline_ms": DEADLINES_MS[scenario.deadline], "token_file": token_file}
         if scenario.max_age_ms is not None:
             settings["max_age_ms"] = scenario.max_age_ms
         if scenario.reserve_ms is not None:
@@ -123,7 +128,7 @@ class Run:
 
     def step(self, do, **arguments):
         method = f"do_{do}"
-        owner = next((steps for steps in (self.dns, self.cluster_steps) if hasattr(steps, method)), self)
+        owner = next((steps for steps in (self.dns, self.cluster_steps, self.scheme_steps) if hasattr(steps, method)), self)
         getattr(owner, method)(**arguments)
 
     def finish(self):
@@ -185,8 +190,30 @@ class Run:
             time.sleep(pause_ms / 1000)
         assert ids[-1] - ids[settle] == count - 1, f"the handle dropped ids: {ids}"
 
-    def do_drain(self, error):
+    def do_drain(self, error, highest=None):
         self.expect(lambda: self.take(DRAIN_CALLS), error)
+        assert highest is None or self.ledger.highest <= highest, f"the handle returned {self.ledger.highest}"
+
+    def do_stays_fenced(self) -> None:
+        keys = set(self.network.leases)
+        single = {"calls": 1, "batch": 1, "callers": 1}
+        for op, fields in [
+            ("next", single),
+            ("next", {**single, "batch": 10}),
+            ("next", {**single, "sequence": self.name}),
+            ("lease", {"count": 1, "key": None}),
+            ("lease", {"count": 1, "key": f"{self.name}-after-the-repeat"}),
+            ("next", single),
+        ]:
+            reply = self.driver.call(op, **fields)
+            assert error_name(reply) == "fenced" and not any(reply.get("ids", ())), f"{op} with {fields} got {reply}"
+            text = reply["error"]["text"].lower()
+            assert "restart" in text and "docs/guide/clients.md#fenced-refills" in text, text
+        assert set(self.network.leases) == keys, "the client sent another lease"
+
+    def do_lease_elsewhere(self, count: int, key: str) -> None:
+        options = ["--url", ",".join(self.urls), "--token-file", self.token_file, "--timeout", f"{PATIENCE:.0f}s"]
+        cli("lease", self.name, count, "--key", f"{self.name}-{key}", *options)
 
     def do_lease(self, count, first=None, key=None, error=None, attempts=None, says=None):
         key = key and f"{self.name}-{key}"
@@ -331,9 +358,9 @@ class Run:
     def do_restart(self):
         self.driver = self.start_driver()
 
-    def do_fork(self, count):
-        (texts,) = self.expect(lambda: self.driver.call("fork", calls=count))["ids"]
-        assert len(self.ledger.add(texts)) == count, f"got {len(texts)} ids"
+    def do_fork(self, count, error=None):
+        (texts,) = self.expect(lambda: self.driver.call("fork", calls=count), error)["ids"]
+        assert len(self.ledger.add(texts)) == (0 if error else count), f"got {len(texts)} ids"
 
     def do_hedged(self):
         values = set(self.network.hedged)

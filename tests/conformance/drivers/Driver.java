@@ -77,12 +77,16 @@ public final class Driver {
         String urls = field(request, "urls").replaceAll("[\" ]", "");
         String tokenFile = field(request, "token_file");
         Duration deadline = Duration.ofMillis(number(request, "deadline_ms"));
-        var builder = HighwaterClient.builder().nodes(urls).tokenFile(Path.of(tokenFile)).deadline(deadline);
+        var builder = HighwaterClient.builder().nodes(urls).deadline(deadline);
+        cliOptions = new ArrayList<>(List.of("--url", urls, "--timeout", deadline.toMillis() + "ms"));
+        if (tokenFile != null) {
+            builder.tokenFile(Path.of(tokenFile));
+            cliOptions.addAll(List.of("--token-file", tokenFile));
+        }
         String clusterId = field(request, "cluster_id");
         client = (clusterId == null ? builder : builder.clusterId(clusterId)).build();
         openRequest = request;
         handle = openHandle(field(request, "sequence"));
-        cliOptions = List.of("--url", urls, "--token-file", tokenFile, "--timeout", deadline.toMillis() + "ms");
     }
 
     private Sequence openHandle(String name) {

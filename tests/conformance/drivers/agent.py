@@ -24,7 +24,8 @@ class Problem(Exception):
 class Driver:
     def open(self, urls, sequence, deadline_ms, token_file, cluster_id, max_age_ms=None, reserve_ms=None):
         self.name = sequence
-        self.options = ["--url", ",".join(urls), "--token-file", token_file, "--timeout", f"{deadline_ms}ms"]
+        token = ["--token-file", token_file] if token_file else []
+        self.options = ["--url", ",".join(urls), *token, "--timeout", f"{deadline_ms}ms"]
         pin = ["--cluster-id", cluster_id] if cluster_id else []
         age = [] if max_age_ms is None else ["--max-age", f"{max_age_ms}ms" if max_age_ms else "0"]
         reserve = [] if reserve_ms is None else ["--reserve", f"{reserve_ms}ms" if reserve_ms else "0"]

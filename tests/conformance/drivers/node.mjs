@@ -27,7 +27,7 @@ async function take(source, calls, batch) {
 
 const operations = {
   open({ urls, sequence, deadline_ms: deadlineMs, token_file: tokenFile, cluster_id: clusterId, ...settings }) {
-    client = new Client(urls, { deadlineMs, tokenFile, clusterId: clusterId ?? undefined });
+    client = new Client(urls, { deadlineMs, tokenFile: tokenFile ?? undefined, clusterId: clusterId ?? undefined });
     name = sequence;
     options = { maxAgeMs: settings.max_age_ms ?? undefined, reserveMs: settings.reserve_ms ?? undefined };
     handle = client.sequence(name, options);

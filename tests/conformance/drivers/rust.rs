@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
 use std::time::Duration;
-use std::{io, process, thread};
+use std::{env, io, process, thread};
 
 use fork::Fork;
 use highwater::RangeCount;
@@ -17,7 +17,7 @@ struct Open {
     urls: Vec<String>,
     sequence: String,
     deadline_ms: u64,
-    token_file: String,
+    token_file: Option<String>,
     cluster_id: Option<String>,
     max_age_ms: Option<u64>,
     reserve_ms: Option<u64>,
@@ -52,8 +52,13 @@ pub(super) fn serve() {
     let open: Open = serde_json::from_str(&lines.next().unwrap()).unwrap();
     let mut builder = Client::builder()
         .nodes(open.urls)
-        .deadline(Duration::from_millis(open.deadline_ms))
-        .token_file(open.token_file);
+        .deadline(Duration::from_millis(open.deadline_ms));
+    if let Some(file) = open.token_file {
+        builder = builder.token_file(file);
+    } else if let Some(file) = env::var_os("HIGHWATER_CA_CERT") {
+        // With a token, the scenarios cover the platform's trust store instead.
+        builder = builder.ca_certificate(file);
+    }
     if let Some(id) = open.cluster_id {
         builder = builder.cluster_id(id);
     }
