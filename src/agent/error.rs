@@ -7,7 +7,7 @@ use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
-use highwater_client::{ClientError, NextError, Setback};
+use highwater_client::{ClientError, FenceReason, NextError, Setback};
 use highwater_common::wire::{Problem, ProblemBody, ProblemCode, ProblemFacts, ProblemOutcome};
 use highwater_server::cross_site::{CROSS_SITE_HINT, CrossSite};
 
@@ -133,8 +133,10 @@ impl RequestError {
 
 impl IntoResponse for RequestError {
     fn into_response(self) -> Response {
-        // Only one of the agent's callers may see this error, but all of them must stop.
-        if let Self::Client(error @ ClientError::Fenced { .. }) = &self {
+        // The client logs a repeat itself, and only once, although every later request fails.
+        if let Self::Client(error @ ClientError::Fenced { reason, .. }) = &self
+            && !matches!(reason, FenceReason::NotAbove { .. })
+        {
             tracing::error!(%error, "rejected a grant as fenced; the cluster may be repeating ids");
         }
         let problem = self.problem();

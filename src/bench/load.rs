@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use highwater_client::ClientError;
+use highwater_client::{ClientError, FenceReason};
 use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::mpsc;
@@ -191,7 +191,18 @@ impl Run {
                 sent_at,
                 floor,
             };
+            let is_repeat = matches!(
+                answer,
+                Err(ClientError::Fenced {
+                    reason: FenceReason::NotAbove { .. },
+                    ..
+                })
+            );
             self.tally().record_response(request, latency, answer);
+            // Every later call returns the same grant, which the verifier would count again.
+            if is_repeat {
+                return;
+            }
         }
     }
 

@@ -136,8 +136,7 @@ impl Connect {
 
     /// Returns whether the nodes' URLs use TLS.
     pub(super) fn has_tls(&self) -> bool {
-        let mut urls = self.nodes.urls.iter();
-        urls.any(|url| url.trim().to_ascii_lowercase().starts_with("https:"))
+        self.builder().has_tls()
     }
 
     pub(super) fn pin(&self) -> &ClusterPin {
@@ -306,6 +305,30 @@ pub(super) enum CountError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    // `postgres convert` chooses the TLS mode of a shard's link by it.
+    #[test]
+    fn bare_address_with_a_token_has_tls() {
+        let has_tls = |url: &str, token_file: Option<&str>| {
+            let trust = ClientSecurityArgs {
+                token_file: token_file.map(PathBuf::from),
+                ca_cert: None,
+            };
+            let nodes = NodeUrls {
+                urls: vec![url.to_owned()],
+                trust,
+                pin: ClusterPin { cluster_id: None },
+            };
+            let timeout = ADVICE_TIMEOUT;
+            Connect { nodes, timeout }.has_tls()
+        };
+
+        assert!(has_tls("https://ids:7101", None));
+        assert!(has_tls("ids:7101", Some("token")));
+        assert!(!has_tls("ids:7101", None));
+        assert!(!has_tls("http://ids:7101", Some("token")));
+        assert!(!has_tls("localhost:7101", Some("token")));
+    }
 
     #[test]
     fn duration_requires_integer_and_unit() {

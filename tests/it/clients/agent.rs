@@ -664,6 +664,33 @@ async fn fenced_request_is_logged() {
     assert!(log.contains("ERROR") && log.contains("fenced"), "{log}");
 }
 
+#[tokio::test]
+async fn repeat_is_logged_once_and_leaves_the_agent_ready() {
+    let directory = tempdir().unwrap();
+    let mut cluster = one_node(directory.path()).await;
+    create_sequence(&cluster, "q").await;
+    let file = directory.path().join("backup");
+    take_backup(&cluster.urls()[0], &file);
+    let agent = Agent::for_cluster(&cluster).await;
+    assert_eq!(agent.next("p", 1).await, [1]);
+    cluster.kill(&[1]).await.unwrap();
+    let data_dir = cluster.data_dir(1).unwrap().to_owned();
+    fs::remove_dir_all(&data_dir).unwrap();
+    assert_eq!(run_restore(&file, &data_dir, &["--no-advance"]).exit, 0);
+    cluster.start_all().unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+
+    for route in ["p/leases?count=500", "p/next", "p/leases", "p/next"] {
+        let fenced = agent.post(route, "", &[]).await;
+        assert_eq!(fenced.field("code"), "fenced", "{route}");
+    }
+
+    assert_eq!(agent.ready().await.status, 200);
+    assert_eq!(agent.next("q", 1).await, [1]);
+    let (log, _) = agent.stop().await;
+    assert_eq!(log.matches("ERROR").count(), 1, "{log}");
+}
+
 /// Invalid requests: path under `/v1/sequences` and body, then the expected status, error code and
 /// part of the detail.
 const INVALID_REQUESTS: &[(&str, &str, u16, &str, &str)] = &[

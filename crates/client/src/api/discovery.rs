@@ -40,9 +40,9 @@ impl Client {
         let nodes = &self.shared().nodes;
         nodes.record_cluster(&cluster.cluster);
         if !nodes.has_prefix() && self.reaches_directly(&cluster).await {
-            let first = self.first_node();
+            let scheme = self.shared().member_scheme;
             let members = cluster.members.iter();
-            nodes.learn(members.filter_map(|member| first.with_address(&member.api)));
+            nodes.learn(members.filter_map(|member| scheme.member_url(&member.api)));
         }
         // A member that this client has never used may be needed while DNS is down.
         if matches!(self.transport, Transport::Network) {
@@ -58,7 +58,8 @@ impl Client {
     async fn reaches_directly(&self, cluster: &ClusterBody) -> bool {
         let mut members = cluster.members.iter();
         let responder = members.find(|member| member.id == cluster.node);
-        let url = responder.and_then(|member| self.first_node().with_address(&member.api));
+        let scheme = self.shared().member_scheme;
+        let url = responder.and_then(|member| scheme.member_url(&member.api));
         let Some(url) = url.filter(|url| self.shared().nodes.would_learn(url)) else {
             return true;
         };

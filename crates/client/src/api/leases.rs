@@ -15,6 +15,7 @@ use reqwest::Method;
 use crate::attempt::last_error::LastErrorResponse;
 use crate::attempt::request::{Effect, Request};
 use crate::client::Client;
+use crate::cluster::fence::Expected;
 use crate::types::error::{ClientError, FenceReason};
 use crate::types::grant::Grant;
 use crate::types::limits::{DEADLINE_MAX, DEADLINE_MIN};
@@ -51,7 +52,8 @@ impl Client {
     /// - [`ClientError::Unknown`] if the range may have been granted but was not received. Those
     ///   ids become a gap, and a new lease returns different ones.
     /// - [`ClientError::Fenced`] if a restored or different cluster granted ids that must not be
-    ///   used.
+    ///   used. If the cluster has repeated an id, every later lease of the sequence through this
+    ///   client fails with the same error.
     /// - [`ClientError::Refused`] or [`ClientError::Unavailable`] if nothing was granted.
     pub async fn lease(
         &self,
@@ -128,6 +130,7 @@ impl Client {
         count: RangeCount,
         purpose: Purpose<'_>,
     ) -> Result<(Grant, bool), ClientError> {
+        self.shared().fence.check_sequence(sequence)?;
         let body = LeaseBody {
             count: Some(u64::from(count.get()).into()),
         };
@@ -170,12 +173,15 @@ impl Client {
             error
         })?;
         let node = response.node_id();
-        // A replay of the caller's key returns the original range, which may be below later grants.
         let is_replay = has_callers_key && response.is_replay();
-        let previous_highest = if is_replay { None } else { previous_highest };
+        let expected = if is_replay {
+            Expected::Replay
+        } else {
+            Expected::Above(previous_highest)
+        };
         let grant =
             response.parse_body(|body| Grant::from_response(body, node, sequence, count))?;
-        Ok((self.accept(grant, previous_highest)?, is_replay))
+        Ok((self.accept(grant, expected)?, is_replay))
     }
 
     /// Leases from several sequences atomically: either all leases are granted in one commit, or
@@ -188,6 +194,9 @@ impl Client {
         &self,
         leases: &[(SequenceName, RangeCount)],
     ) -> Result<Vec<Grant>, ClientError> {
+        for (sequence, _) in leases {
+            self.shared().fence.check_sequence(sequence)?;
+        }
         let part = |(sequence, count): &(SequenceName, RangeCount)| LeasePartBody {
             sequence: sequence.to_string(),
             count: Some(u64::from(count.get()).into()),
@@ -214,21 +223,27 @@ impl Client {
                 })
                 .collect()
         })?;
-        let grants = grants.into_iter().zip(previous_highest);
-        grants
-            .map(|(grant, previous_highest)| self.accept(grant, previous_highest))
-            .collect()
+        // The fence must see every grant, because several sequences may have a repeat.
+        let mut results = Vec::new();
+        for (grant, highest) in grants.into_iter().zip(previous_highest) {
+            results.push(self.accept(grant, Expected::Above(highest)));
+        }
+        results.into_iter().collect()
     }
 
-    /// Passes a grant through the fence. A grant from another cluster triggers a new check of the
-    /// node list.
-    fn accept(&self, grant: Grant, previous_highest: Option<u64>) -> Result<Grant, ClientError> {
+    /// Passes a grant through the fence. A repeat stops the sequence's handles, and a grant from
+    /// another cluster triggers a new check of the node list.
+    fn accept(&self, grant: Grant, expected: Expected) -> Result<Grant, ClientError> {
         let shared = self.shared();
-        let passed = shared.fence.admit(grant, previous_highest);
-        if let Err(ClientError::Fenced { reason, .. }) = &passed
-            && !matches!(reason, FenceReason::NotAbove { .. })
-        {
-            shared.check.repeat();
+        let passed = shared.fence.admit(grant, expected);
+        if let Err(ClientError::Fenced { grant, reason }) = &passed {
+            let sequence = &grant.body().sequence;
+            if shared.fence.check_sequence(sequence).is_err() {
+                shared.handles.stop(sequence);
+            }
+            if !matches!(reason, FenceReason::NotAbove { .. }) {
+                shared.check.repeat();
+            }
         }
         passed
     }

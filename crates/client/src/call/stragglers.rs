@@ -93,7 +93,7 @@ fn can_commit(url: &NodeUrl, members: &[MemberBody]) -> bool {
         return false;
     }
     let is_available = |member: &MemberBody| listed.failure(member).is_none();
-    let has_url = |member: &&MemberBody| url.with_address(&member.api).as_ref() == Some(url);
+    let has_url = |member: &&MemberBody| url.has_address(&member.api);
     match members.iter().find(has_url) {
         Some(member) => is_available(member),
         // A proxy or another host name may lead to any member.

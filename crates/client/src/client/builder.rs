@@ -12,7 +12,7 @@ use crate::call::retries::RetryLimiter;
 use crate::client::Client;
 use crate::client::state::{Shared, State};
 use crate::cluster::check::ClusterCheck;
-use crate::cluster::fence::Fence;
+use crate::cluster::fence::{AfterRepeat, Fence};
 use crate::cluster::nodes::{Nodes, Spread};
 use crate::net::connections::Security;
 use crate::net::credentials::Credentials;
@@ -23,7 +23,7 @@ use crate::sequence::{Registry, Slots};
 use crate::types::build_error::BuildError;
 use crate::types::error::Setback;
 use crate::types::limits::{DEADLINE_MAX, DEADLINE_MIN, NODES_MAX};
-use crate::types::node_url::NodeUrl;
+use crate::types::node_url::{DefaultScheme, NodeUrl};
 use crate::types::per_process::PerProcess;
 
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
@@ -38,6 +38,7 @@ pub struct ClientBuilder {
     token: Option<Token>,
     ca_certificate: Option<PathBuf>,
     cluster_id: Option<String>,
+    after_repeat: AfterRepeat,
     transport: Transport,
     on_retry: Option<fn(&Setback)>,
 }
@@ -50,9 +51,12 @@ enum Token {
 }
 
 impl ClientBuilder {
-    /// Adds node API addresses: `https://host:port`, `http://host:port`, or `host:port`, which
-    /// means HTTP. The URL of a reverse proxy may have a path prefix, as in `https://host/ids`.
-    /// Calls start at the first address.
+    /// Adds node API addresses: `https://host:port`, `http://host:port` or `host:port`. The URL of
+    /// a reverse proxy may have a path prefix, as in `https://host/ids`. Calls start at the first
+    /// address.
+    ///
+    /// An address without a scheme means HTTPS if the client has a token or a CA certificate, unless
+    /// its host is loopback. Otherwise it means HTTP.
     #[must_use]
     pub fn nodes(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.nodes.extend(nodes.into_iter().map(Into::into));
@@ -126,7 +130,7 @@ impl ClientBuilder {
 
     /// Routes all requests to an in-memory cluster instead of real nodes.
     pub(crate) fn fake(mut self, cluster: FakeCluster) -> Self {
-        self.nodes = vec!["in-memory".to_owned()];
+        self.nodes = vec!["http://in-memory".to_owned()];
         self.transport = Transport::Fake(cluster);
         self
     }
@@ -148,6 +152,32 @@ impl ClientBuilder {
         self
     }
 
+    /// Keeps leasing after a repeat, and rejects only that grant. Chaos runs and the simulation
+    /// use this, because they verify every grant and use no id.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_verifier(mut self) -> Self {
+        self.after_repeat = AfterRepeat::Continue;
+        self
+    }
+
+    /// Returns whether any node's address means HTTPS. The command line uses this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_tls(&self) -> bool {
+        let scheme = self.default_scheme();
+        let mut urls = self.nodes.iter().filter_map(|text| scheme.parse(text).ok());
+        urls.any(|url| url.is_secure())
+    }
+
+    fn default_scheme(&self) -> DefaultScheme {
+        if self.token.is_some() || self.ca_certificate.is_some() {
+            DefaultScheme::HttpsExceptLoopback
+        } else {
+            DefaultScheme::Http
+        }
+    }
+
     /// Builds the client, which connects on its first call.
     ///
     /// # Errors
@@ -162,15 +192,17 @@ impl ClientBuilder {
         if count > NODES_MAX {
             return Err(BuildError::TooManyNodes { count });
         }
+        let scheme = self.default_scheme();
+        let member_scheme = scheme.for_members(&self.nodes);
         let urls = self
             .nodes
             .iter()
-            .map(|text| text.parse())
+            .map(|text| scheme.parse(text))
             .collect::<Result<Vec<NodeUrl>, _>>()?;
         let ca_file = self.ca_certificate.as_deref().map(CaFileVerifier::open);
         let ca_file = ca_file.transpose()?.map(Arc::new);
         let security = match &ca_file {
-            None if !urls.iter().any(NodeUrl::is_secure) => Security::Plain,
+            None if !self.has_tls() && member_scheme == DefaultScheme::Http => Security::Plain,
             ca_file => Security::with_verifier(ca_file.clone())?,
         };
         let uses_network = matches!(self.transport, Transport::Network);
@@ -189,8 +221,9 @@ impl ClientBuilder {
             security,
             ca_file,
             nodes,
+            member_scheme,
             credentials,
-            fence: Fence::new(self.cluster_id),
+            fence: Fence::new(self.cluster_id, self.after_repeat),
             check,
             resolver: Resolver::default(),
             retries: RetryLimiter::default(),

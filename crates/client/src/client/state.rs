@@ -20,6 +20,7 @@ use crate::net::transport::Transport;
 use crate::sequence::{Background, OpenError, Registry, Slots};
 use crate::types::build_error::BuildError;
 use crate::types::error::Setback;
+use crate::types::node_url::DefaultScheme;
 use crate::types::per_process::PerProcess;
 
 /// The state that a client shares with its background thread.
@@ -28,6 +29,7 @@ pub(crate) struct Shared {
     pub(crate) security: Security,
     pub(crate) ca_file: Option<Arc<CaFileVerifier>>,
     pub(crate) nodes: Nodes,
+    pub(crate) member_scheme: DefaultScheme,
     pub(crate) credentials: Credentials,
     pub(crate) fence: Fence,
     pub(crate) check: ClusterCheck,
@@ -122,6 +124,7 @@ impl State {
             security: parent.security.after_fork(ca_file.clone()),
             ca_file,
             nodes: parent.nodes.after_fork(),
+            member_scheme: parent.member_scheme,
             credentials: parent.credentials.after_fork(),
             fence: parent.fence.after_fork(),
             check: parent.check.after_fork(),

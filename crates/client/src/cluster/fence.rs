@@ -7,10 +7,14 @@
 //! Ordering (I2) follows real time, so a grant is compared with the highest id known when its
 //! request was sent. Responses to concurrent leases may arrive in any order. Every grant, even a
 //! replayed one, must also be above the sequence's floor.
+//!
+//! A new grant that is not above those ids is a *repeat*, and fences its sequence permanently. Each
+//! rejected grant raises the cluster's mark, so a later lease would soon pass with ids that other
+//! workers hold.
 
 use std::collections::BTreeMap;
 use std::mem;
-use std::sync::Mutex;
+use std::sync::{Mutex, RwLock};
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
@@ -32,12 +36,35 @@ pub(crate) enum ReportedBy {
     Minority,
 }
 
+/// What a grant must exceed, besides the floor of its sequence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Expected {
+    /// A new range, which must be above the highest id known when its request was sent.
+    Above(Option<u64>),
+    /// The original range of the caller's idempotency key, which may be below later grants.
+    Replay,
+}
+
+/// The effect of a repeat on later leases of its sequence.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum AfterRepeat {
+    /// They all fail.
+    #[default]
+    Stop,
+    /// They continue, for a verifier that records every grant and uses no id.
+    Continue,
+}
+
 /// A client's record of its grants.
 #[derive(Debug, Default)]
 pub(crate) struct Fence {
     /// The only cluster whose grants are accepted, if the user named one.
     pinned: Option<String>,
+    after_repeat: AfterRepeat,
     seen: Mutex<FenceState>,
+    /// The error of each fenced sequence, which is never forgotten. It has its own lock, so that a
+    /// forked child can copy it while other threads read it. The lock order is `seen`, `fenced`.
+    fenced: RwLock<BTreeMap<SequenceName, ClientError>>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -68,8 +95,7 @@ pub(crate) struct SequenceState {
     pub(crate) cached: bool,
     /// The epoch of the latest grant.
     epoch: u64,
-    /// The id that even a replayed or concurrent grant must exceed. A new epoch or a repeated id
-    /// raises it.
+    /// The id that even a replayed or concurrent grant must exceed. A new epoch raises it.
     floor: Option<u64>,
 }
 
@@ -85,19 +111,34 @@ impl SequenceState {
 }
 
 impl Fence {
-    pub(crate) fn new(pinned: Option<String>) -> Self {
-        let seen = Mutex::default();
-        Self { pinned, seen }
+    pub(crate) fn new(pinned: Option<String>, after_repeat: AfterRepeat) -> Self {
+        Self {
+            pinned,
+            after_repeat,
+            ..Self::default()
+        }
     }
 
-    /// Returns a copy for a forked child. Never blocks: the copy is empty if another thread held
-    /// the lock at the fork.
+    /// Returns a copy for a forked child. Never blocks: a part of the copy is empty if another
+    /// thread had exclusive access to it at the fork.
     pub(crate) fn after_fork(&self) -> Self {
         let seen = self.seen.try_lock().map(|seen| seen.clone());
+        let fenced = self.fenced.try_read().map(|fenced| fenced.clone());
         Self {
             pinned: self.pinned.clone(),
+            after_repeat: self.after_repeat,
             seen: Mutex::new(seen.unwrap_or_default()),
+            fenced: RwLock::new(fenced.unwrap_or_default()),
         }
+    }
+
+    /// Checks that the client has seen no repeat of this sequence.
+    ///
+    /// # Errors
+    /// The [`ClientError::Fenced`] of the first repeat.
+    pub(crate) fn check_sequence(&self, sequence: &SequenceName) -> Result<(), ClientError> {
+        let fenced = self.fenced.read().ignore_poison();
+        fenced.get(sequence).cloned().map_or(Ok(()), Err)
     }
 
     pub(crate) fn pinned(&self) -> Option<&str> {
@@ -152,53 +193,50 @@ impl Fence {
         }
     }
 
-    /// Accepts and records a grant if it is above `previous_highest`, the highest id known when the
-    /// request was sent, and above the sequence's floor.
+    /// Accepts and records a grant that is as `expected`, and above the sequence's floor.
     ///
     /// # Errors
-    /// [`ClientError::Fenced`] if the grant is not above those ids, or comes from an older epoch or
-    /// another cluster.
-    pub(crate) fn admit(
-        &self,
-        grant: Grant,
-        previous_highest: Option<u64>,
-    ) -> Result<Grant, ClientError> {
+    /// [`ClientError::Fenced`] if the grant is not above those ids, comes from an older epoch or
+    /// another cluster, or belongs to a fenced sequence.
+    pub(crate) fn admit(&self, grant: Grant, expected: Expected) -> Result<Grant, ClientError> {
+        let sequence = &grant.body().sequence;
         let mut seen = self.seen.lock().ignore_poison();
-        if let Err(reason) = self.check(&seen, &grant, previous_highest) {
-            // The cluster has stored the range under its key, and would replay it.
-            if let FenceReason::NotAbove { highest } = reason
-                && let Some(known) = seen.sequence_state_mut(&grant.body().sequence)
-            {
-                known.floor = Some(highest);
-            }
-            // A subscriber may take ids itself.
-            drop(seen);
-            tracing::debug!(
-                target: LOG_TARGET,
-                sequence = %grant.body().sequence,
-                first = grant.first(),
-                last = grant.last(),
-                epoch = grant.epoch(),
-                cluster = grant.cluster(),
-                ?reason,
-                "the fence rejected a grant"
-            );
-            let grant = Box::new(grant);
-            return Err(ClientError::Fenced { grant, reason });
+        // The request may have been in flight when another one revealed a repeat.
+        self.check_sequence(sequence)?;
+        let Err(reason) = self.check(&seen, &grant, expected) else {
+            seen.remember(&grant);
+            return Ok(grant);
+        };
+        let is_too_low = matches!(reason, FenceReason::NotAbove { .. });
+        let error = ClientError::Fenced {
+            grant: Box::new(grant.clone()),
+            reason,
+        };
+        // A replay does not raise the mark, and may predate a repair of the cluster.
+        if is_too_low && expected != Expected::Replay && self.after_repeat == AfterRepeat::Stop {
+            let mut fenced = self.fenced.write().ignore_poison();
+            fenced.insert(sequence.clone(), error.clone());
         }
-        seen.remember(&grant);
-        Ok(grant)
+        // A subscriber may take ids itself.
+        drop(seen);
+        let cluster = grant.cluster();
+        if is_too_low {
+            tracing::error!(target: LOG_TARGET, cluster, %error, "rejected a grant as fenced; the cluster is repeating ids");
+        } else {
+            tracing::debug!(target: LOG_TARGET, cluster, %error, "the fence rejected a grant");
+        }
+        Err(error)
     }
 
     /// Checks a grant against the rules under "The fence" in `docs/internals/clients.md`.
     ///
     /// The cluster is checked before the ids. A grant from the wrong cluster does not make later
-    /// grants unsafe, so it must not halt a handle as [`FenceReason::NotAbove`] does.
+    /// grants unsafe, so it must not fence the sequence as [`FenceReason::NotAbove`] does.
     fn check(
         &self,
         seen: &FenceState,
         grant: &Grant,
-        previous_highest: Option<u64>,
+        expected: Expected,
     ) -> Result<(), FenceReason> {
         // A pinned client rejects every other cluster, even one with a higher epoch.
         if let Some(pinned) = self.pinned()
@@ -208,7 +246,7 @@ impl Fence {
             return Err(FenceReason::OtherCluster { seen });
         }
         seen.check_cluster(grant)?;
-        seen.check_ids(grant, previous_highest)
+        seen.check_ids(grant, expected)
     }
 }
 
@@ -265,7 +303,11 @@ impl FenceState {
 
     /// Rejects a grant that is not above the client's earlier grants. These are the grants that it
     /// had received when it sent the request, and all up to the floor.
-    fn check_ids(&self, grant: &Grant, previous_highest: Option<u64>) -> Result<(), FenceReason> {
+    fn check_ids(&self, grant: &Grant, expected: Expected) -> Result<(), FenceReason> {
+        let previous_highest = match expected {
+            Expected::Above(highest) => highest,
+            Expected::Replay => None,
+        };
         let known = self.sequence_state(&grant.body().sequence);
         let floor = known.floor_in(grant.epoch());
         // `None` is below every id, so the result is `None` only if there is no earlier grant.
@@ -317,6 +359,7 @@ mod tests {
     use highwater_common::sequence::RangeCount;
     use highwater_common::wire::Number;
 
+    use super::Expected::{Above, Replay};
     use super::*;
 
     fn name() -> SequenceName {
@@ -351,27 +394,77 @@ mod tests {
         }
     }
 
+    /// Returns a fence that has accepted 11 to 20.
+    fn fence_with_a_grant(after_repeat: AfterRepeat) -> Fence {
+        let fence = Fence::new(None, after_repeat);
+        fence.admit(grant(11, 2, "a"), Above(None)).unwrap();
+        fence
+    }
+
     #[test]
     fn grant_must_be_above_earlier_grants() {
-        let fence = Fence::default();
-        let previous_highest = fence.sequence_state(&name()).highest;
-        fence.admit(grant(11, 1, "a"), previous_highest).unwrap();
+        let fence = fence_with_a_grant(AfterRepeat::Stop);
+        assert_eq!(fence.sequence_state(&name()).highest, Some(20));
 
-        let previous_highest = fence.sequence_state(&name()).highest;
+        let overlapping = fence.admit(grant(20, 3, "b"), Above(Some(20)));
 
-        assert_eq!(previous_highest, Some(20));
-        let repeated = fence.admit(grant(11, 1, "a"), previous_highest);
-        assert_eq!(reason(repeated), FenceReason::NotAbove { highest: 20 });
-        let overlapping = fence
-            .admit(grant(20, 2, "b"), previous_highest)
-            .unwrap_err();
         assert_eq!(
-            overlapping.to_string(),
-            "do not use ids 20 to 29 of photos, granted in epoch 2: this client has already \
+            overlapping.unwrap_err().to_string(),
+            "do not use ids 20 to 29 of photos, granted in epoch 3: this client has already \
              received ids up to 20, so the cluster was rolled back, or restored with too small an \
-             advance; stop taking ids, and follow docs/guide/clients.md#fenced-refills"
+             advance; stop taking ids, repair the cause as docs/guide/clients.md#fenced-refills \
+             describes, and only then restart this process"
         );
-        fence.admit(grant(21, 1, "a"), previous_highest).unwrap();
+    }
+
+    #[test]
+    fn only_a_repeat_fences_its_sequence() {
+        let new = Above(Some(20));
+        for (case, granted, expected, is_accepted, is_fenced) in [
+            ("next range", grant(21, 2, "a"), new, true, false),
+            ("restored", grant(21, 3, "b"), new, true, false),
+            ("overtaken", grant(1, 2, "a"), Above(None), true, false),
+            ("replay", grant(1, 2, "a"), Replay, true, false),
+            ("replayed repeat", grant(1, 3, "b"), Replay, false, false),
+            ("older epoch", grant(1, 1, "b"), new, false, false),
+            ("other cluster", grant(1, 2, "b"), new, false, false),
+            ("rolled back", grant(11, 2, "a"), new, false, true),
+            ("restored too low", grant(11, 3, "b"), new, false, true),
+        ] {
+            let fence = fence_with_a_grant(AfterRepeat::Stop);
+
+            assert_eq!(
+                fence.admit(granted, expected).is_ok(),
+                is_accepted,
+                "{case}"
+            );
+
+            assert_eq!(fence.check_sequence(&name()).is_err(), is_fenced, "{case}");
+            let later = fence.admit(grant(1_000, 4, "c"), new);
+            assert_eq!(later.is_err(), is_fenced, "{case}");
+            let albums = grant_of(&"albums".parse().unwrap(), 1, 4, "c");
+            fence.admit(albums, Above(None)).unwrap();
+        }
+    }
+
+    #[test]
+    fn verifier_continues_after_a_repeat() {
+        let fence = fence_with_a_grant(AfterRepeat::Continue);
+
+        fence.admit(grant(11, 2, "a"), Above(Some(20))).unwrap_err();
+
+        fence.admit(grant(21, 2, "a"), Above(Some(20))).unwrap();
+    }
+
+    #[test]
+    fn child_stays_fenced_even_if_other_threads_were_leasing() {
+        let fence = fence_with_a_grant(AfterRepeat::Stop);
+        fence.admit(grant(11, 2, "a"), Above(Some(20))).unwrap_err();
+
+        let _admitting = fence.seen.lock().ignore_poison();
+        let _checking = fence.fenced.read().ignore_poison();
+
+        assert!(fence.after_fork().check_sequence(&name()).is_err());
     }
 
     #[test]
@@ -382,52 +475,62 @@ mod tests {
             fence.sequence_state(&name()).highest,
         ];
 
-        fence.admit(grant(11, 1, "a"), previous_highest[0]).unwrap();
-        fence.admit(grant(1, 1, "a"), previous_highest[1]).unwrap();
+        fence
+            .admit(grant(11, 1, "a"), Above(previous_highest[0]))
+            .unwrap();
+        fence
+            .admit(grant(1, 1, "a"), Above(previous_highest[1]))
+            .unwrap();
 
         assert_eq!(fence.sequence_state(&name()).highest, Some(20));
     }
 
-    // A replayed or concurrent lease has no `previous_highest`.
     #[test]
     fn every_grant_must_be_above_the_ids_of_earlier_epochs() {
         let fence = Fence::default();
         let not_above = FenceReason::NotAbove { highest: 10 };
-        fence.admit(grant(1, 1, "a"), None).unwrap();
+        fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
 
-        assert_eq!(reason(fence.admit(grant(1, 2, "b"), None)), not_above);
-        fence.admit(grant(21, 2, "b"), None).unwrap();
-        assert_eq!(reason(fence.admit(grant(1, 2, "b"), None)), not_above);
-        fence.admit(grant(11, 2, "b"), None).unwrap();
+        assert_eq!(reason(fence.admit(grant(1, 2, "b"), Replay)), not_above);
+        fence.admit(grant(21, 2, "b"), Above(None)).unwrap();
+        fence.admit(grant(11, 2, "b"), Above(None)).unwrap();
+        let concurrent = fence.admit(grant(1, 2, "b"), Above(None));
+        assert_eq!(reason(concurrent), not_above);
     }
 
     #[test]
     fn grant_from_older_epoch_is_rejected() {
         let fence = Fence::default();
         let previous_highest = fence.sequence_state(&name()).highest;
-        fence.admit(grant(1, 7, "b"), previous_highest).unwrap();
+        fence
+            .admit(grant(1, 7, "b"), Above(previous_highest))
+            .unwrap();
 
-        let late = fence.admit(grant(100, 6, "a"), previous_highest);
+        let late = fence.admit(grant(100, 6, "a"), Above(previous_highest));
 
         assert_eq!(reason(late), FenceReason::OldEpoch { seen: 7 });
         // A restore produces a higher epoch, which is accepted.
-        fence.admit(grant(11, 8, "c"), Some(10)).unwrap();
+        fence.admit(grant(11, 8, "c"), Above(Some(10))).unwrap();
     }
 
     #[test]
     fn full_fence_forgets_idle_sequences_and_keeps_active_ones() {
         let fence = Fence::default();
         let idle = |number: usize| format!("s{number}").parse::<SequenceName>().unwrap();
-        fence.admit(grant(101, 1, "a"), None).unwrap();
+        fence.admit(grant(101, 1, "a"), Above(None)).unwrap();
+        let fenced = "fenced".parse().unwrap();
+        let repeat = grant_of(&fenced, 1, 1, "a");
+        fence.admit(repeat, Above(Some(10))).unwrap_err();
 
         for number in 0..=REMEMBERED_MAX {
             let granted = grant_of(&idle(number), 1, 1, "a");
-            fence.admit(granted, None).unwrap();
+            fence.admit(granted, Above(None)).unwrap();
             if number % 10_000 == 0 {
-                fence.admit(grant(1, 1, "a"), None).unwrap();
+                fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
             }
         }
 
+        assert!(fence.check_sequence(&fenced).is_err());
         assert_eq!(fence.sequence_state(&idle(0)).highest, None);
         assert_eq!(fence.sequence_state(&name()).highest, Some(110));
         let seen = fence.seen.lock().ignore_poison();
@@ -436,19 +539,19 @@ mod tests {
 
     #[test]
     fn pinned_fence_rejects_another_cluster_of_any_epoch() {
-        let fence = Fence::new(Some("a".to_owned()));
+        let fence = Fence::new(Some("a".to_owned()), AfterRepeat::Stop);
 
-        let restored = fence.admit(grant(1, 7, "b"), None);
+        let restored = fence.admit(grant(1, 7, "b"), Above(None));
 
         let seen = "a".to_owned();
         assert_eq!(reason(restored), FenceReason::OtherCluster { seen });
-        fence.admit(grant(1, 1, "a"), None).unwrap();
+        fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
     }
 
     #[test]
     fn child_inherits_the_fence_and_does_not_block_on_its_lock() {
         let fence = Fence::default();
-        fence.admit(grant(1, 1, "a"), None).unwrap();
+        fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
         assert_eq!(fence.after_fork().sequence_state(&name()).highest, Some(10));
 
         let _held = fence.seen.lock().ignore_poison();
@@ -459,9 +562,9 @@ mod tests {
     #[test]
     fn grant_from_other_cluster_in_same_epoch_is_rejected() {
         let fence = Fence::default();
-        fence.admit(grant(1, 1, "a"), None).unwrap();
+        fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
 
-        let other = fence.admit(grant(100, 1, "b"), None);
+        let other = fence.admit(grant(100, 1, "b"), Above(None));
 
         let seen = "a".to_owned();
         assert_eq!(reason(other), FenceReason::OtherCluster { seen });

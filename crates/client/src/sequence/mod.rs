@@ -112,9 +112,8 @@ impl Sequence {
     /// Returns the next id if one is buffered. Otherwise starts a refill and returns `None` without
     /// waiting.
     ///
-    /// After a refill that repeated ids, no refill starts until a call such as
-    /// [`Sequence::next_id`] has returned [`ClientError::Fenced`](crate::ClientError::Fenced). A
-    /// program that calls only this method resumes refills with [`Sequence::discard`].
+    /// After the cluster has repeated an id, the result is always `None`, and [`Sequence::next_id`]
+    /// returns [`ClientError::Fenced`](crate::ClientError::Fenced).
     #[inline]
     #[must_use]
     pub fn try_next_id(&self) -> Option<u64> {

@@ -7,10 +7,6 @@
 //!
 //! For a [reserve](super::reserve), the task also reads the sequence and leases top-ups. No caller
 //! needs those yet, so none receives a failed read or a rejected top-up.
-//!
-//! A grant that is not above earlier grants halts the task until a caller has received that error.
-//! Each rejected grant raises the cluster's mark, so a silent retry would soon pass the fence with
-//! ids that other workers hold.
 
 use std::collections::BTreeSet;
 use std::future::{Future, pending};
@@ -32,7 +28,7 @@ use super::{NextError, telemetry};
 use crate::api::reads::Consistency;
 use crate::attempt::last_error::is_error_response;
 use crate::cluster::nodes::with_jitter;
-use crate::types::error::{ClientError, FenceReason};
+use crate::types::error::ClientError;
 use crate::types::grant::Grant;
 
 /// The backoff after the first failure. It is short because the failed call has already retried
@@ -108,8 +104,7 @@ impl Refill {
             }
             supply.record_remaining_time();
             self.update_reserve(None, |reserve, _| reserve.take_shortfall());
-            while !supply.is_halted() && supply.need().or_else(|| supply.finish_refill()).is_some()
-            {
+            while supply.need().or_else(|| supply.finish_refill()).is_some() {
                 let slot = tokio::select! {
                     biased;
                     slot = wait_for_slot(&supply) => slot,
@@ -367,18 +362,6 @@ impl Refill {
             reserve.record_failure();
             reserve.exceeds_lead()
         });
-        // The rejected grant has raised the cluster's mark, so a retry could pass the fence with
-        // ids that other workers hold.
-        if let ClientError::Fenced { reason, .. } = &error
-            && matches!(reason, FenceReason::NotAbove { .. })
-        {
-            // The cluster is about to grant the reserve again, and the error must not wait for it.
-            if has_reserve {
-                self.supply.discard();
-            }
-            self.supply.halt(error);
-            return NextStep::Idle;
-        }
         // Callers notice nothing while the reserve lasts.
         if has_reserve
             && self.supply.remaining() > 0
@@ -389,8 +372,8 @@ impl Refill {
         }
         // A retry would hide that an attempt without a response may have taken the last ids.
         let is_exhausted = error.rejection_code() == Some("exhausted");
-        // A grant from an older epoch or another cluster does not make later grants unsafe. Like a
-        // rejection, it reaches only the callers that lack ids.
+        // Like a rejection, a fenced grant reaches only the callers that lack ids. After a repeat,
+        // that is every caller.
         let is_permanent = is_exhausted
             || matches!(
                 error,

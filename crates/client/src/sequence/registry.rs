@@ -40,6 +40,14 @@ impl Registry {
             .collect()
     }
 
+    /// Drops the buffered ids of a fenced sequence, and wakes its waiters so that they fail.
+    pub(crate) fn stop(&self, sequence: &SequenceName) {
+        for supply in self.supplies(sequence) {
+            supply.discard();
+            supply.wake_waiters(|_| Some(Ok(None)));
+        }
+    }
+
     /// Drops the buffered ids of all handles.
     pub(crate) fn discard_all(&self) {
         let names: Vec<SequenceName> = self.0.lock().ignore_poison().keys().cloned().collect();

@@ -4,7 +4,7 @@
 //! the refill task wakes it when ids arrive or sends it an error.
 //!
 //! The callers of a handle with `max_age` lock the aged buffer instead, and the refill task sends
-//! the waiters their ids. The lock order is `ledger`, `aged`, and then the stock, `waiters` or `halt`.
+//! the waiters their ids. The lock order is `ledger`, `aged`, and then the stock or `waiters`.
 
 use std::mem;
 use std::num::NonZeroU64;
@@ -24,7 +24,6 @@ use super::stock::Stock;
 use super::{NextError, telemetry};
 use crate::attempt::last_error::LastErrorResponse;
 use crate::client::Client;
-use crate::types::error::ClientError;
 
 /// The buffered ids and waiters of one handle.
 #[derive(Debug)]
@@ -38,7 +37,6 @@ pub(super) struct Supply {
     /// after a discard.
     ledger: Mutex<Ledger>,
     waiters: Mutex<Vec<Waiter>>,
-    halt: Mutex<Option<Halt>>,
     last_error: LastErrorResponse,
     /// Wakes the refill task when a caller starts waiting or the buffer runs low.
     wake: Notify,
@@ -51,25 +49,6 @@ struct Ledger {
     version: Version,
     /// The JSON form of the latest range's ids.
     form: IdForm,
-}
-
-/// Stops refills until a caller has received the error and a later call finds the buffer empty.
-#[derive(Debug)]
-struct Halt {
-    error: ClientError,
-    state: HaltState,
-}
-
-/// How much the application has learned of a halt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum HaltState {
-    /// No call has been affected yet. A discard does not clear the error.
-    Unnoticed,
-    /// A call has found the buffer empty. `try_next_id` cannot return the error, so a discard after
-    /// such a call counts as a report.
-    Noticed,
-    /// A caller has received the error. The next call that finds the buffer empty resumes refills.
-    Reported,
 }
 
 /// Counts the events that make the result of an earlier lease request stale.
@@ -113,7 +92,6 @@ impl Supply {
                 form: IdForm::Number,
             }),
             waiters: Mutex::default(),
-            halt: Mutex::default(),
             last_error: LastErrorResponse::default(),
             wake: Notify::new(),
             changed: Notify::new(),
@@ -212,7 +190,6 @@ impl Supply {
     fn take_queued(&self, max_count: u32) -> Option<Piece> {
         let taken = self.take_buffered(max_count).ok();
         if taken.is_none() {
-            self.resume_if_reported();
             self.request_refill();
         }
         taken
@@ -257,15 +234,12 @@ impl Supply {
         receiver
     }
 
-    /// Waits for a waiter's reply, unless the handle was closed or halted before it registered.
+    /// Waits for a waiter's reply, unless the handle was closed or fenced before it registered.
     async fn receive(&self, reply: oneshot::Receiver<Reply>) -> Reply {
         if self.is_closed() {
             return Err(NextError::Closed);
         }
-        if let Some(halt) = self.halt.lock().ignore_poison().as_mut() {
-            halt.state = HaltState::Reported;
-            return Err(halt.error.clone().into());
-        }
+        self.client.shared().fence.check_sequence(&self.sequence)?;
         reply.await.unwrap_or(Err(NextError::Closed))
     }
 
@@ -277,44 +251,8 @@ impl Supply {
         }
     }
 
-    /// Stops refills until a caller has received `error`. Waiters fetch it themselves, so that it
-    /// is not lost if they are cancelled.
-    pub(super) fn halt(&self, error: ClientError) {
-        *self.halt.lock().ignore_poison() = Some(Halt {
-            error,
-            state: HaltState::Unnoticed,
-        });
-        self.wake_waiters(|_| Some(Ok(None)));
-    }
-
-    pub(super) fn is_halted(&self) -> bool {
-        self.halt.lock().ignore_poison().is_some()
-    }
-
-    /// Records that a call has found the buffer empty, which ends a halt that was reported.
-    #[cold]
-    fn resume_if_reported(&self) {
-        let mut current = self.halt.lock().ignore_poison();
-        let Some(halt) = current.as_mut() else {
-            return;
-        };
-        match halt.state {
-            // The application must learn of the error before the handle refills again.
-            HaltState::Unnoticed | HaltState::Noticed => halt.state = HaltState::Noticed,
-            HaltState::Reported => {
-                *current = None;
-                self.wake.notify_one();
-            }
-        }
-    }
-
     /// Empties the buffer and invalidates the range of a lease in flight. Returns the dropped ids.
     pub(super) fn discard(&self) -> Vec<Range> {
-        if let Some(halt) = self.halt.lock().ignore_poison().as_mut()
-            && halt.state == HaltState::Noticed
-        {
-            halt.state = HaltState::Reported;
-        }
         let mut ledger = self.ledger.lock().ignore_poison();
         ledger.version.discards += 1;
         let pieces = match self.aged() {
@@ -477,7 +415,6 @@ impl Supply {
         let is_new_request = if piece.is_some() {
             aged.prefetch(now)
         } else {
-            self.resume_if_reported();
             aged.request_refill()
         };
         if is_new_request {
@@ -488,7 +425,6 @@ impl Supply {
 
     /// Takes `count` ids from the aged buffer, and waits behind earlier calls if it has too few.
     pub(super) async fn take_in_order(&self, count: u32) -> Result<Vec<Piece>, NextError> {
-        let mut is_first_try = true;
         loop {
             let reply = {
                 let mut aged = self.aged().ok_or(NextError::Closed)?;
@@ -501,9 +437,6 @@ impl Supply {
                         self.wake.notify_one();
                     }
                     return Ok(demand.pieces);
-                }
-                if mem::take(&mut is_first_try) {
-                    self.resume_if_reported();
                 }
                 self.add_waiter(began + self.client.deadline(), Some(demand))
             };

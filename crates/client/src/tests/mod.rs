@@ -381,6 +381,26 @@ async fn lease_all_fences_each_grant() {
         panic!("{rejected}")
     };
     assert_eq!(grant.body().sequence.as_str(), "b");
+    let again = client.lease_all(&two_leases()).await;
+    assert!(matches!(again, Err(ClientError::Fenced { .. })));
+    assert_eq!(stub.requests().len(), 3);
+}
+
+#[tokio::test]
+async fn lease_all_fences_every_sequence_that_has_a_repeat() {
+    let grants = [grant_of("a", 1, 3), grant_of("b", 1, 1)].join(",");
+    let both = || http_reply(201, &format!("{{\"grants\":[{grants}]}}"));
+    let stub = Stub::start([both(), both()]).await;
+    let client = client_for(&[&stub]);
+    client.lease_all(&two_leases()).await.unwrap();
+
+    client.lease_all(&two_leases()).await.unwrap_err();
+
+    for (sequence, count) in two_leases() {
+        let leased = client.lease(&sequence, count).await;
+        assert!(matches!(leased, Err(ClientError::Fenced { .. })));
+    }
+    assert_eq!(stub.requests().len(), 2);
 }
 
 #[tokio::test]

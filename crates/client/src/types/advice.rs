@@ -49,6 +49,10 @@ impl SetbackReason {
 pub(crate) const FENCED_HINT: &str =
     "stop taking ids, and follow docs/guide/clients.md#fenced-refills";
 
+/// The advice after a repeat. A restart before the repair would accept the ids of other workers.
+pub(crate) const REPEAT_HINT: &str = "stop taking ids, repair the cause as \
+    docs/guide/clients.md#fenced-refills describes, and only then restart this process";
+
 const ADD_PORT: &str = "a URL without a port means port 80, or 443 for https: add the node's port, \
                         as in HOST:7101, or check the proxy if you use one";
 const CHECK_NODE: &str = "check that the node is running, and that this is its API address";

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use highwater_common::wire::{Problem, ProblemOutcome};
 
-use crate::types::advice::FENCED_HINT;
+use crate::types::advice::{FENCED_HINT, REPEAT_HINT};
 use crate::types::grant::Grant;
 use crate::types::node_url::NodeUrl;
 
@@ -114,6 +114,10 @@ impl ClientError {
             Self::Refused { problem } => &problem.hint,
             Self::Unavailable { last, .. } => last.port_advice().unwrap_or(last.reason.advice()),
             Self::Unknown { way_out, .. } => way_out,
+            Self::Fenced {
+                reason: FenceReason::NotAbove { .. },
+                ..
+            } => REPEAT_HINT,
             Self::Fenced { .. } => FENCED_HINT,
         }
     }
@@ -211,6 +215,9 @@ impl fmt::Display for Setback {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FenceReason {
     /// The grant is not above the ids that this client had received before it sent the request.
+    ///
+    /// Unless the grant is a replay of the caller's idempotency key, the client drops its buffered
+    /// ids of the sequence. Every later lease of it returns the same error, and sends no request.
     #[error(
         "this client has already received ids up to {highest}, so the cluster was rolled back, or \
          restored with too small an advance"

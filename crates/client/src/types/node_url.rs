@@ -11,6 +11,60 @@ use reqwest::Url;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeUrl(Url);
 
+/// The meaning of an address without a scheme.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DefaultScheme {
+    Http,
+    Https,
+    /// The meaning for a client with a token or a CA. The text of the host decides, and not DNS,
+    /// whose answer can change or be forged.
+    HttpsExceptLoopback,
+}
+
+impl DefaultScheme {
+    /// Parses an address, which gets this scheme unless it has its own.
+    pub(crate) fn parse(self, text: &str) -> Result<NodeUrl, NodeUrlError> {
+        let url: NodeUrl = text.parse()?;
+        let needs_tls = match self {
+            Self::Http => false,
+            Self::Https => true,
+            Self::HttpsExceptLoopback => url.scope() != AddressScope::Loopback,
+        };
+        if needs_tls && !has_scheme(text) {
+            // `url` has dropped an explicit port 80, so it cannot just change its scheme.
+            return format!("https://{text}").parse();
+        }
+        Ok(url)
+    }
+
+    /// Returns the URL of a member that advertises `address`. A member cannot choose the scheme.
+    pub(crate) fn member_url(self, address: &str) -> Option<NodeUrl> {
+        self.parse(address).ok().filter(|_| !has_scheme(address))
+    }
+
+    /// Returns the scheme of the members that a client learns from its `listed` addresses, whose
+    /// default scheme is `self`.
+    pub(crate) fn for_members(self, listed: &[String]) -> Self {
+        let is_secure = |text: &String| self.parse(text).is_ok_and(|url| url.is_secure());
+        if listed.first().is_some_and(is_secure) {
+            return Self::Https;
+        }
+        // Only an explicit choice sends a token over the network in clear text. A loopback address
+        // without a scheme may be a tunnel.
+        if listed
+            .iter()
+            .all(|text| has_scheme(text) && !is_secure(text))
+        {
+            return Self::Http;
+        }
+        self
+    }
+}
+
+fn has_scheme(text: &str) -> bool {
+    text.contains("://")
+}
+
 impl NodeUrl {
     /// Returns whether the address uses TLS.
     pub(crate) fn is_secure(&self) -> bool {
@@ -30,9 +84,10 @@ impl NodeUrl {
         self.0.port().is_none() && self.prefix().is_empty()
     }
 
-    /// Returns the URL of another node at `address`, with the same scheme.
-    pub(crate) fn with_address(&self, address: &str) -> Option<Self> {
-        format!("{}://{address}", self.0.scheme()).parse().ok()
+    /// Returns whether this URL leads directly to the member that advertises `address`.
+    pub(crate) fn has_address(&self, address: &str) -> bool {
+        let member = format!("{}://{address}", self.0.scheme()).parse::<Self>();
+        member.is_ok_and(|member| member == *self)
     }
 
     pub(crate) fn join(&self, path: &str) -> Url {
@@ -78,7 +133,7 @@ impl FromStr for NodeUrl {
             text: text.to_owned(),
             reason,
         };
-        let full = if text.contains("://") {
+        let full = if has_scheme(text) {
             text.to_owned()
         } else {
             format!("http://{text}")
@@ -96,9 +151,8 @@ impl FromStr for NodeUrl {
         }
         let prefix = url.path().trim_end_matches('/').to_owned();
         // These paths are mistakes: a file name or a mistyped scheme, two URLs, or an API path.
-        let is_mistake = !text.contains("://")
-            || prefix.contains("//")
-            || prefix.split('/').nth(1) == Some("v1");
+        let is_mistake =
+            !has_scheme(text) || prefix.contains("//") || prefix.split('/').nth(1) == Some("v1");
         if !prefix.is_empty() && is_mistake {
             return Err(invalid(NodeUrlFault::Path));
         }
@@ -149,6 +203,58 @@ mod tests {
             ("https://a.example/api/v1/", "https://a.example/api/v1"),
         ] {
             assert_eq!(text.parse::<NodeUrl>().unwrap().to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn token_makes_a_bare_address_https_except_on_loopback() {
+        for (text, expected) in [
+            ("127.0.0.1:7101", "http://127.0.0.1:7101"),
+            ("127.8.9.10:7101", "http://127.8.9.10:7101"),
+            ("LocalHost:7101", "http://localhost:7101"),
+            ("[::1]:7101", "http://[::1]:7101"),
+            ("http://ids:7101", "http://ids:7101"),
+            ("HTTP://ids:7101", "http://ids:7101"),
+            ("https://localhost:7101", "https://localhost:7101"),
+            ("ids:7101", "https://ids:7101"),
+            ("ids", "https://ids"),
+            ("ids:80", "https://ids:80"),
+            ("192.0.2.1:7101", "https://192.0.2.1:7101"),
+            ("0.0.0.0:7101", "https://0.0.0.0:7101"),
+            ("[2001:db8::1]:7101", "https://[2001:db8::1]:7101"),
+            ("localhost.test:7101", "https://localhost.test:7101"),
+            ("127.0.0.1.test:7101", "https://127.0.0.1.test:7101"),
+        ] {
+            let url = DefaultScheme::HttpsExceptLoopback.parse(text).unwrap();
+
+            assert_eq!(url.to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn member_gets_a_token_in_clear_text_only_by_choice() {
+        use DefaultScheme::{Http, HttpsExceptLoopback as Token};
+        for (default, listed, address, expected) in [
+            (Http, "a:1", "m:1", Some("http://m:1")),
+            (Http, "https://a:1", "m:1", Some("https://m:1")),
+            (Token, "http://a:1,http://b:1", "m:1", Some("http://m:1")),
+            (Token, "localhost:1", "[::1]:2", Some("http://[::1]:2")),
+            (Token, "https://[::1]:1", "[::1]:2", Some("https://[::1]:2")),
+            (Token, "a:1", "m:1", Some("https://m:1")),
+            (Token, "localhost:1", "m:1", Some("https://m:1")),
+            (Token, "http://a:1,b:1", "m:1", Some("https://m:1")),
+            (Token, "http://a:1,https://b:1", "m:1", Some("https://m:1")),
+            (Token, "a:1", "http://m:1", None),
+        ] {
+            let texts: Vec<String> = listed.split(',').map(str::to_owned).collect();
+
+            let url = default.for_members(&texts).member_url(address);
+
+            assert_eq!(
+                url.map(|it| it.to_string()).as_deref(),
+                expected,
+                "{listed}"
+            );
         }
     }
 

@@ -322,6 +322,7 @@ pub(super) fn client(nodes: impl Iterator<Item = u64>) -> Client {
         .nodes(nodes.map(machine::url))
         .deadline(DEADLINE)
         .spread(Spread::RoundRobin)
+        .for_verifier()
         .transport(|request| Box::pin(transport::send(request)));
     client.build().unwrap()
 }

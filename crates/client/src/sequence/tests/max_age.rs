@@ -94,20 +94,12 @@ async fn failed_refill_is_given_up_if_no_caller_waits() {
 }
 
 #[tokio::test]
-async fn fenced_prefetch_reaches_a_caller_of_a_handle_with_max_age() {
-    let (_, elsewhere) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
+async fn repeat_stops_a_handle_with_max_age() {
     let (_cluster, photos) = aged_photos(Duration::MAX).await;
     photos.next_ids(1).await.unwrap();
-    let seen = elsewhere.lease(photos.name(), RangeCount::constant(105));
-    let seen = seen.await.unwrap();
-    photos.client.shared().fence.admit(seen, None).unwrap();
-    photos.next_ids(99).await.unwrap();
+    pretend_rollback(&photos.client, 105).await;
 
-    let error = photos.next_ids(1).await.unwrap_err();
+    take_until_fenced(&photos).await;
 
-    assert!(
-        matches!(error, NextError::Client(ClientError::Fenced { .. })),
-        "{error}"
-    );
-    assert!(photos.next_ids(1).await.unwrap()[0] > 105);
+    assert_fenced(&photos).await;
 }

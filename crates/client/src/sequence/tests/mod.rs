@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use super::buffer::Piece;
 use super::supply::Supply;
 use super::*;
+use crate::cluster::fence::Expected;
 use crate::{Client, ClientError, FakeCluster, FakeFault};
 
 /// A generous timeout for events that must happen.
@@ -198,46 +199,68 @@ async fn rejection_is_reported_and_next_call_retries() {
     assert_eq!(take_ids(&albums, 2).await, [1, 2]);
 }
 
-/// Returns an empty handle whose refill of 11 to 20 was fenced.
-async fn halted_handle() -> (FakeCluster, Sequence) {
+/// Makes the client believe that it has received the ids up to `highest`, as before a rollback.
+async fn pretend_rollback(client: &Client, highest: u32) {
     let (_, elsewhere) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
-    let (cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
-    let photos = client.sequence_sized("photos", 10..=10).unwrap();
-    take_ids(&photos, 1).await;
-    // The client has seen ids up to 15, so 11 to 20 are fenced and 21 to 30 are not.
-    let seen = elsewhere.lease(photos.name(), RangeCount::constant(15));
-    let seen = seen.await.unwrap();
-    client.shared().fence.admit(seen, None).unwrap();
-    take_ids(&photos, 9).await;
-    let supply = &photos.own_handle().unwrap().supply;
-    wait_until("the refill is fenced", || supply.is_halted()).await;
-    (cluster, photos)
+    let name = "photos".parse().unwrap();
+    let count = RangeCount::try_from(u64::from(highest)).unwrap();
+    let seen = elsewhere.lease(&name, count).await.unwrap();
+    let fence = &client.shared().fence;
+    fence.admit(seen, Expected::Above(None)).unwrap();
 }
 
-#[tokio::test]
-async fn discard_resumes_a_halted_handle_that_is_only_polled() {
-    let (_cluster, photos) = halted_handle().await;
-    assert_eq!(photos.try_next_id(), None);
-
-    photos.discard();
-
-    wait_until("refills resume", || photos.try_next_id() == Some(21)).await;
+fn is_fenced(handle: &Sequence) -> bool {
+    let fence = &handle.client.shared().fence;
+    fence.check_sequence(handle.name()).is_err()
 }
 
-#[tokio::test]
-async fn fenced_refill_halts_refills_until_a_caller_has_the_error() {
-    let (cluster, photos) = halted_handle().await;
-
-    photos.discard();
-    assert_eq!(photos.try_next_id(), None);
-    let error = photos.next_id().await.unwrap_err();
-
+async fn assert_fenced(handle: &Sequence) {
+    let error = handle.next_id().await.unwrap_err();
     assert!(
         matches!(error, NextError::Client(ClientError::Fenced { .. })),
         "{error}"
     );
-    assert_eq!(cluster.leases(), 2);
-    wait_until("refills resume", || photos.try_next_id() == Some(21)).await;
+}
+
+#[tokio::test]
+async fn repeat_in_a_refill_stops_every_handle_permanently() {
+    let (cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
+    let open = || client.sequence_sized("photos", 10..=10).unwrap();
+    let [photos, idle] = [open(), open()];
+    take_ids(&photos, 1).await;
+    take_ids(&idle, 1).await;
+    // The refill of 21 to 30 is a repeat, and the next one would not be.
+    pretend_rollback(&client, 25).await;
+
+    take_until_fenced(&photos).await;
+
+    photos.discard();
+    for handle in [photos, idle, open()] {
+        assert_eq!(handle.try_next_id(), None);
+        assert_fenced(&handle).await;
+        assert_fenced(&handle).await;
+        handle.lease(RangeCount::constant(1)).await.unwrap_err();
+    }
+    assert_eq!(cluster.leases(), 3);
+}
+
+/// Takes the buffered ids until the refill fails.
+async fn take_until_fenced(handle: &Sequence) {
+    let buffered = u32::try_from(handle.remaining()).unwrap();
+    handle.next_ids(buffered + 1).await.unwrap_err();
+    assert!(is_fenced(handle));
+}
+
+#[tokio::test]
+async fn repeat_in_a_direct_lease_drops_the_buffered_ids() {
+    let (_cluster, photos) = photos(CreateBody::default()).await;
+    take_ids(&photos, 1).await;
+    pretend_rollback(&photos.client, 105).await;
+
+    photos.lease(RangeCount::constant(10)).await.unwrap_err();
+
+    assert_eq!(photos.remaining(), 0);
+    assert_fenced(&photos).await;
 }
 
 #[tokio::test]

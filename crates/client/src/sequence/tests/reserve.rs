@@ -131,24 +131,13 @@ async fn discard_and_close_return_the_whole_reserve() {
 async fn repeated_id_drops_the_reserve() {
     let (_cluster, client) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let (photos, _) = with_reserve(&client).await;
-    // To this client, the cluster now looks rolled back.
-    let (_other, elsewhere) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
-    let seen = elsewhere.lease(photos.name(), RangeCount::constant(1_000_000));
-    client
-        .shared()
-        .fence
-        .admit(seen.await.unwrap(), None)
-        .unwrap();
+    pretend_rollback(&client, 1_000_000).await;
     let supply = &photos.own_handle().unwrap().supply;
-    take_until(&photos, || supply.need().is_some() || supply.is_halted());
-    wait_until("the refill is fenced", || supply.is_halted()).await;
 
-    let error = photos.next_id().await.unwrap_err();
+    take_until(&photos, || supply.need().is_some() || is_fenced(&photos));
 
-    assert!(
-        matches!(error, NextError::Client(ClientError::Fenced { .. })),
-        "{error}"
-    );
+    wait_until("the reserve is dropped", || photos.remaining() == 0).await;
+    assert_fenced(&photos).await;
 }
 
 #[test]
