@@ -6,3 +6,4 @@ mod examples;
 mod fork;
 mod handles;
 mod initializer;
+mod schemes;

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use highwater_client::{BuildError, Client, ClientError};
+use highwater_client::{BuildError, Client, ClientError, Setback, SetbackReason};
+use highwater_common::connection::ConnectionFailure;
 use highwater_common::secrets::TokenSecret;
 use highwater_common::wire::{AdmitBody, AdmittedBody, AdmittedMemberBody};
 use tokio::time::{Instant, sleep};
@@ -43,6 +44,22 @@ pub(super) fn client(
         builder = builder.ca_certificate(file);
     }
     builder.build()
+}
+
+/// Returns whether a `--join` node has responded in plain HTTP at an address that means HTTPS.
+pub(super) fn lacks_tls(failure: &Setback) -> bool {
+    let SetbackReason::NotConnected { cause } = &failure.reason else {
+        return false;
+    };
+    ConnectionFailure::from_message(cause) == Some(ConnectionFailure::NotTls)
+}
+
+/// Describes a failed request to a `--join` node for the log.
+pub(super) fn describe(failure: &Setback) -> String {
+    if lacks_tls(failure) {
+        return format!("{failure}; use http:// in --join, or enable TLS on that node");
+    }
+    failure.to_string()
 }
 
 /// The work that `--join` and `--auto-join` add to a running node.
@@ -106,7 +123,7 @@ pub(super) async fn request_admission(
             }
             // An unknown outcome is safe to retry, because admission is idempotent.
             Err(ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. }) => {
-                last.to_string()
+                describe(&last)
             }
             Err(error) => error.to_string(),
         };

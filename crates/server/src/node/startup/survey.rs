@@ -8,7 +8,7 @@ use highwater_common::wire::{ClusterStatusBody, ProblemCode, ProblemFacts};
 
 use crate::config::JoinConfig;
 use crate::node::startup::JoinError;
-use crate::node::startup::join::client;
+use crate::node::startup::join::{client, describe, lacks_tls};
 
 /// What one `--join` node reports about itself.
 #[derive(Debug)]
@@ -43,6 +43,8 @@ impl Target {
             return Report::Unclear(error.to_string());
         };
         match &last.reason {
+            // That node runs, and may serve a cluster.
+            _ if lacks_tls(last) => Report::Unclear(describe(last)),
             // A proxy without a backend responds with a 5xx status.
             SetbackReason::NotConnected { .. } | SetbackReason::Foreign { status: 500.. } => {
                 Report::Unreachable(last.to_string())
