@@ -74,7 +74,7 @@ impl Worker {
         sequence: &SequenceName,
         lines: &mpsc::Sender<Line>,
     ) -> Result<Self, HarnessError> {
-        let client = client.spread(Spread::RoundRobin).build()?;
+        let client = client.spread(Spread::RoundRobin).for_verifier().build()?;
         Ok(Self {
             name,
             client,
