@@ -200,9 +200,14 @@ async fn client_fences_repeated_ids_old_epoch_and_other_cluster() {
     );
     assert!(node.terminate().await.success());
 
-    // With a floor at the client's highest value, the client accepts grants again.
+    // After a restore with a floor at the client's highest value, only a new client accepts grants.
     assert_restores(&file, &at("restored"), &["--floor", "photos=13"]);
     let node = start("restored").await;
+    assert_eq!(
+        lease_or_fence_reason(&client).await.unwrap_err(),
+        FenceReason::NotAbove { highest: 13 }
+    );
+    let client = client_builder([&url]).build().unwrap();
     let next = lease_or_fence_reason(&client).await.unwrap();
     assert_eq!(next.first(), 14);
     assert_ne!(next.cluster(), known.cluster());
