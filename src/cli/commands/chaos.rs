@@ -14,7 +14,7 @@ use highwater_harness::{
 use super::demo::{parse_size, report_result};
 use crate::cli::args::{ClientSecurityArgs, parse_duration};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::{Output, Table};
+use crate::cli::output::{Output, Table, quote};
 use crate::cli::pin::ClusterPin;
 
 const EXAMPLES: &str = "\
@@ -139,12 +139,12 @@ fn plan(args: Args) -> Result<ChaosPlan, CliError> {
 fn target_plan(args: Args) -> Result<TargetPlan, CliError> {
     let mut repeat = format!(
         "highwater chaos --target {} --duration {}ms{}",
-        args.target.join(","),
+        quote(&args.target.join(",")),
         args.duration.as_millis(),
         args.trust.arguments()
     );
     if let Some(id) = &args.pin.cluster_id {
-        repeat.push_str(&format!(" --cluster-id {id}"));
+        repeat.push_str(&format!(" --cluster-id {}", quote(id)));
     }
     if let Some(sequence) = &args.sequence {
         repeat.push_str(&format!(" --sequence {sequence}"));

@@ -8,6 +8,7 @@ use crate::postgres::decide::rules::{CONVERT_HINT, STAGING};
 use crate::postgres::error::Finding;
 use crate::postgres::state::database::{Database, ShardId};
 use crate::postgres::state::survey::Survey;
+use crate::shell;
 
 /// The listed shards, and the shards that they have recorded.
 #[derive(Debug)]
@@ -112,7 +113,7 @@ impl Peers {
         self.unknown.iter().map(|address| {
             Finding::new(
                 format!("--forget has no effect for {address}, because no listed shard has recorded that address"),
-                "if it is already forgotten, remove the flag; otherwise copy the address from the warning about that shard",
+                "if it is already forgotten, remove the flag; otherwise copy the address from the message about that shard",
             )
         })
     }
@@ -130,10 +131,7 @@ fn is_restored(survey: &Survey) -> bool {
 }
 
 pub(crate) fn forget_hint(address: &str) -> String {
-    format!(
-        "run `convert` with --forget '{}'",
-        address.replace('\'', r"'\''")
-    )
+    format!("run `convert` with --forget {}", shell::quote(address))
 }
 
 /// Returns the addresses of a shard's peers, and those at which it has received its ranges.
