@@ -16,7 +16,7 @@ use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::humanize::precise_duration;
 use crate::cli::input::display_name;
-use crate::cli::output::{Table, or_dash};
+use crate::cli::output::{Table, or_dash, quote};
 
 /// Maximum size of one backup, or of an archive without its grant logs. A backup of 1,000,000
 /// sequences with the longest names is less than half as large.
@@ -171,7 +171,8 @@ impl Files {
             Content::GrantLog(_) | Content::Bytes(_) => {
                 return Err(CliError::usage(&format!(
                     "{name} is not a backup, or its header is corrupt; if it holds floors, add \
-                     --floors {name}"
+                     --floors {}",
+                    quote(&name)
                 )));
             }
         }
