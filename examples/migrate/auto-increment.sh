@@ -187,7 +187,7 @@ read_shard() {
     [[ $explicit != NULL ]] || ((rejects[i])) || require_visible_triggers "$i"
 
     if [[ $explicit =~ $owner && ${BASH_REMATCH[1]} != "$name" ]]; then
-        fail "${shards[i]} has a band of the sequence ${BASH_REMATCH[1]}, and not of $name: $REHEARSAL; only if this is the real shard, pass --sequence ${BASH_REMATCH[1]}"
+        fail "${shards[i]} has a band of the sequence ${BASH_REMATCH[1]}, and not of $name: $REHEARSAL; only if this is the real shard, pass --sequence $(printf %q "${BASH_REMATCH[1]}")"
     fi
 
     extent_first[i]=0 extent_last[i]=0 band_first[i]=0 band_last[i]=0
