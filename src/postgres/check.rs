@@ -88,6 +88,8 @@ pub(crate) async fn run(
     let mut problems = [
         comparison.obstacles,
         comparison.differences,
+        comparison.local_keys,
+        comparison.peers.missing().collect(),
         comparison.undecided,
     ]
     .concat();

@@ -43,7 +43,10 @@ pub(crate) struct Wanted {
     pub(crate) joins: bool,
     /// `None` keeps the setting of a converted key.
     pub(crate) mode: Option<Mode>,
+    /// `None` chooses the default, which is 0 for the recovery of a buffer or a native range.
     pub(crate) margin: Option<NonZeroU64>,
+    /// Whether the operator has passed `--margin`, even if it is 0.
+    pub(crate) has_stated_margin: bool,
     /// The number of ids in a native range. `None` keeps the previous choice.
     pub(crate) range_size: Option<NonZeroU64>,
     /// Whether each native sequence gets a new range, even without a defect.

@@ -176,7 +176,7 @@ impl Ranges {
             warnings.extend(narrow_references(part, local, &read.range));
             let range = NativeRange {
                 sequence_oid: Some(local.sequence.oid),
-                address: Some(owner_address(group, part, &read.range, wanted, warnings)),
+                address: Some(owner_address(group, part, &read.range, wanted)?),
                 chosen_size: sizes.requested.or(part.chosen_size(local)),
                 ..read.range.clone()
             };
@@ -216,14 +216,14 @@ fn narrow_references(part: &Part<'_>, local: &Local<'_>, range: &NativeRange) ->
 }
 
 /// Returns the address at which an intact range belongs. A promoted replica and a clone of a disk
-/// differ from their original only in the address, so the operator must decide which one this is.
+/// differ from their original only in the address, so this fails until the operator has decided
+/// which one this is.
 fn owner_address(
     group: &Group<'_>,
     part: &Part<'_>,
     range: &NativeRange,
     wanted: &Wanted,
-    warnings: &mut Vec<Finding>,
-) -> String {
+) -> Result<String, Finding> {
     let shard = part.shard();
     let recorded_by_peer = || {
         let id = &part.survey.records.shard.as_ref()?.id;
@@ -234,7 +234,7 @@ fn owner_address(
         records.find_map(|record| record.peers.get(id))
     };
     let Some(old) = range.address.as_ref().or_else(recorded_by_peer) else {
-        return shard.address.clone();
+        return Ok(shard.address.clone());
     };
     // If a listed database had the same range, both would have a defect.
     let is_listed = group
@@ -242,7 +242,7 @@ fn owner_address(
         .iter()
         .any(|survey| survey.shard.address == *old);
     if is_listed || wanted.forgotten.contains(old) {
-        return shard.address.clone();
+        return Ok(shard.address.clone());
     }
     let what = format!(
         "this database has the ranges of {old}, so it may be a promoted replica or a clone"
@@ -253,12 +253,9 @@ fn owner_address(
          all shards; if it is this database, or was stopped and no commit was lost, {}",
         peers::forget_hint(old)
     );
-    warnings.push(
-        Finding::new(what, hint)
-            .risking(Risk::RepeatedIds)
-            .on(shard),
-    );
-    old.clone()
+    Err(Finding::new(what, hint)
+        .risking(Risk::RepeatedIds)
+        .on(shard))
 }
 
 /// Returns the ids of the sequences that no range confines. No table shows those of a free sequence.

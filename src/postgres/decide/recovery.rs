@@ -23,6 +23,16 @@ const STRAY_DIVISOR: u64 = 10;
 const HINT: &str = "check --url; if this is the shards' cluster, run `highwater postgres convert` \
     on all shards; see docs/operate/shards.md#recovery";
 
+/// Returns the obstacle to a recovery without `--margin`.
+pub(crate) fn missing_margin() -> Finding {
+    Finding::new(
+        "this cluster has not granted the shards' ids, so --url is wrong or the cluster has lost grants",
+        "check --url; if this is the shards' cluster, add --margin N, where N covers the ids that workers \
+         have leased from the same sequences, or --margin 0 if only the shards use them; a later run cannot \
+         add a margin; see docs/operate/shards.md#recovery",
+    )
+}
+
 impl Reading {
     /// Returns the lowest mark that covers the lost grants. The margin starts at the shards' ids and not
     /// at the present mark, so that the advance of a restore or of an interrupted run counts towards it.
@@ -77,6 +87,35 @@ impl Group<'_> {
         Some(Finding::new(what, HINT).risking(Risk::RepeatedIds))
     }
 
+    /// Returns whether the cluster has lost grants of the shards. It may then have lost those of
+    /// workers too, which only the operator can know.
+    pub(crate) fn needs_margin(
+        &self,
+        reading: &Reading,
+        found: Option<&SequenceStatusBody>,
+        cluster: &str,
+    ) -> bool {
+        // A restore has skipped enough, or nothing was lost.
+        if reading
+            .leased
+            .as_ref()
+            .is_none_or(|it| has_passed(found, it.id))
+        {
+            return false;
+        }
+        // Only a grant gives a buffer or a native range its ids.
+        if reading.held_id > 0 && !has_passed(found, reading.held_id) {
+            return true;
+        }
+        // A worker may have stored an id of the former cluster.
+        if reading.former_cluster.is_some() {
+            return true;
+        }
+        // Rows were loaded with their ids, unless only they show what a lost cluster has granted.
+        let mut records = (self.surveys.iter()).flat_map(|it| it.records.sequences.values());
+        reading.has_unknown_leases && !records.any(|it| it.cluster.as_deref() == Some(cluster))
+    }
+
     fn id_above_mark(
         &self,
         leased: &Leased,
@@ -84,9 +123,11 @@ impl Group<'_> {
     ) -> Option<Finding> {
         let name = &self.name;
         let id = leased.id;
+        if has_passed(found, id) {
+            return None;
+        }
         let what = match found {
             None => format!("the shard has ids of the sequence {name}, which this cluster lacks"),
-            Some(found) if found.next.is_none_or(|next| value(next) > id) => return None,
             Some(_) if leased.is_stored => {
                 format!("the stored id {id} is above the mark of the sequence {name}")
             }
@@ -225,4 +266,9 @@ impl Group<'_> {
         }
         self.column_max().min(NUMBER_SAFE_MAX)
     }
+}
+
+/// Returns whether the sequence exists, and can grant only higher ids than this one.
+fn has_passed(found: Option<&SequenceStatusBody>, id: u64) -> bool {
+    found.is_some_and(|found| found.next.is_none_or(|next| value(next) > id))
 }

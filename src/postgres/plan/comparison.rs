@@ -23,6 +23,7 @@ use crate::postgres::state::installation::release_numbers;
 use crate::postgres::state::keys::{Key, LocalSequence, Source};
 use crate::postgres::state::record::SequenceRecord;
 use crate::postgres::state::survey::Survey;
+use crate::shell;
 
 /// The number of damaged objects that a finding names.
 const NAMED_OBJECTS: usize = 3;
@@ -35,7 +36,8 @@ pub(crate) struct StaleCap<'a> {
     pub(crate) original: &'a LocalSequence,
 }
 
-/// The result of the comparison. Each finding except a warning fails `check`.
+/// The result of the comparison. Each finding except a warning fails `check`, and so does a recorded
+/// shard that is not listed.
 #[derive(Debug)]
 pub(crate) struct Comparison<'a> {
     pub(crate) sequences: Vec<PlannedSequence<'a>>,
@@ -46,9 +48,13 @@ pub(crate) struct Comparison<'a> {
     pub(crate) differences: Vec<Finding>,
     /// `convert` changes nothing until the operator has fixed these.
     pub(crate) obstacles: Vec<Finding>,
+    /// The keys that count locally, and that `convert` would leave so.
+    pub(crate) local_keys: Vec<Finding>,
     /// Only the operator can decide these, and `convert` leaves them.
     pub(crate) undecided: Vec<Finding>,
     pub(crate) warnings: Vec<Finding>,
+    /// Whether the cluster has lost grants of the shards.
+    pub(crate) needs_margin: bool,
 }
 
 impl<'a> Comparison<'a> {
@@ -66,8 +72,10 @@ impl<'a> Comparison<'a> {
             stale_caps: Vec::new(),
             differences: Vec::new(),
             obstacles: rules::disagreements(surveys, &wanted.selection),
+            local_keys: Vec::new(),
             undecided: Vec::new(),
-            warnings: peers.missing().chain(peers.unknown()).collect(),
+            warnings: peers.unknown().collect(),
+            needs_margin: false,
             peers,
             cluster: client.cluster_id().await?,
         };
@@ -83,10 +91,6 @@ impl<'a> Comparison<'a> {
         comparison
             .compare_sequences(groups, shards, client, wanted)
             .await?;
-        if wanted.renews {
-            comparison.accept_missing_shards();
-            comparison.reject_partial_conversions();
-        }
         Ok(comparison)
     }
 
@@ -142,7 +146,7 @@ impl<'a> Comparison<'a> {
         if !wanted.selection.includes(key) {
             return;
         }
-        let undecided = match &key.source {
+        let mut local = match &key.source {
             Source::Marked(sequence) => {
                 if let Some(original) = survey.records.before_cap(sequence) {
                     let what = format!(
@@ -177,7 +181,7 @@ impl<'a> Comparison<'a> {
                 format!(
                     "if nothing calls it, drop it; if its values are keys, run `highwater postgres convert \
                      --native` with --table {}; {}",
-                    sequence.relation,
+                    shell::quote(&sequence.relation),
                     sequence.mark_hint()
                 ),
             ).caused_by("named sequence", &sequence.relation),
@@ -198,8 +202,13 @@ impl<'a> Comparison<'a> {
             | Source::Function
             | Source::Application => return,
         };
-        self.undecided
-            .push(undecided.risking(Risk::RepeatedIds).on(shard));
+        local.hint = format!(
+            "to ignore it, add --skip {}; {}",
+            key.argument(),
+            local.hint
+        );
+        self.local_keys
+            .push(local.risking(Risk::RepeatedIds).on(shard));
     }
 
     async fn compare_sequences(
@@ -229,6 +238,7 @@ impl<'a> Comparison<'a> {
                 && group.lost_grants(&reading, found).is_some();
             match group.decide(&reading, found, wanted) {
                 Ok(decision) => {
+                    self.needs_margin |= group.needs_margin(&reading, found, &self.cluster);
                     let sequence = PlannedSequence { group, decision };
                     self.undecided
                         .extend(sequence.rejected_native_ids(shards).await?);
@@ -238,14 +248,6 @@ impl<'a> Comparison<'a> {
                 Err(obstacle) if is_selected || is_behind => self.obstacles.push(obstacle),
                 Err(_) => {}
             }
-        }
-        if self
-            .sequences
-            .iter()
-            .any(|it| it.decision.lost_grants.is_some())
-        {
-            self.require_all_shards();
-            self.require_margin_for_lost_shards(wanted);
         }
         Ok(())
     }
@@ -290,61 +292,6 @@ impl<'a> Comparison<'a> {
                 .extend(group.parts.iter().flat_map(index_warnings));
             self.sequences.push(sequence);
         }
-    }
-
-    fn require_margin_for_lost_shards(&mut self, wanted: &Wanted) {
-        if !self.peers.has_lost_shard || wanted.margin.is_some() {
-            return;
-        }
-        let mut recovered =
-            (self.sequences.iter()).filter(|sequence| sequence.decision.lost_grants.is_some());
-        if !recovered.all(PlannedSequence::covers_lost_shards) {
-            self.obstacles.push(Finding::new(
-                "a shard is forgotten or was restored, and it may have had higher ids than the listed ones show",
-                "add --margin N, where N exceeds the ids that it could have leased since the last `convert`, or \
-                 the native ranges that release 0.8.0 has given it; see docs/operate/shards.md#recovery",
-            ));
-        }
-    }
-
-    /// Replaces the advice to list the missing shards, because a renewal would then spend their ranges too.
-    fn accept_missing_shards(&mut self) {
-        let missing: Vec<_> = self.peers.missing().collect();
-        for warning in self.warnings.iter_mut().filter(|it| missing.contains(it)) {
-            warning.hint = format!(
-                "afterwards {CONVERT_HINT} without --renew, so that they record the new ranges"
-            );
-        }
-    }
-
-    /// Keeps the renewal of one shard from converting a table, whose ids may be higher on a missing shard.
-    fn reject_partial_conversions(&mut self) {
-        if self.peers.missing().next().is_none() {
-            return;
-        }
-        let groups = self.sequences.iter().map(|sequence| &sequence.group);
-        let new = groups.filter(|group| !group.parts.iter().any(Part::knows_sequence));
-        for key in new.flat_map(|group| &group.parts).flat_map(Part::keys) {
-            self.obstacles.push(Finding::new(
-                format!(
-                    "{key} is not converted, and a shard that is not listed may have higher ids"
-                ),
-                format!(
-                    "add --skip {}.{}, because a conversion needs all shards",
-                    key.schema, key.table
-                ),
-            ));
-        }
-    }
-
-    /// Turns each missing shard into an obstacle, because it may hold the highest ids.
-    fn require_all_shards(&mut self) {
-        let missing: Vec<_> = self.peers.missing().collect();
-        self.warnings.retain(|warning| !missing.contains(warning));
-        self.obstacles.extend(missing.into_iter().map(|it| Finding {
-            what: format!("{}, and may hold ids that the cluster has lost", it.what),
-            ..it
-        }));
     }
 }
 

@@ -1,6 +1,7 @@
 //! Plans what `convert` will do. It only reads the shards and the cluster.
 
 pub(crate) mod comparison;
+mod coverage;
 pub(crate) mod preview;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use crate::postgres::decide::group::{Local, Scope};
 use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::comparison::Comparison;
+use crate::postgres::plan::coverage::Gaps;
 use crate::postgres::plan::preview::{Action, Preview};
 use crate::postgres::read::constraints;
 use crate::postgres::shard::link::{self, Listener};
@@ -75,6 +77,9 @@ impl<'a> Plan<'a> {
                 .flat_map(|it| unswitchable_keys(it, selection)),
         );
         obstacles.extend(comparison.obstacles.clone());
+        let gaps = Gaps::new(&comparison, surveys, &options.wanted);
+        obstacles.extend(gaps.obstacles);
+        preview.warnings.extend(gaps.warnings);
         let inspected = each(shards, async |shard| {
             inspect(shard, &comparison.sequences, options).await
         });
@@ -122,6 +127,12 @@ impl<'a> Plan<'a> {
             new_server: new_server?,
             preview,
         })
+    }
+
+    /// Returns whether a buffer will replace a local sequence.
+    pub(crate) fn drops_sequences(&self) -> bool {
+        let mut sequences = self.comparison.sequences.iter();
+        sequences.any(|it| !it.decision.is_native() && it.group.locals().next().is_some())
     }
 }
 

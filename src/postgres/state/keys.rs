@@ -5,6 +5,7 @@ use std::fmt::{self, Display};
 use serde::{Deserialize, Serialize};
 
 use crate::postgres::sql::identifier;
+use crate::shell;
 
 /// The schema, the table and the column that identify a key across shards.
 pub(crate) type KeyPath = [String; 3];
@@ -162,6 +163,21 @@ impl Key {
             "ALTER TABLE {} ALTER {column} SET DEFAULT nextval('{name}')",
             self.relation
         )
+    }
+
+    /// Returns the argument of `--table` or `--skip` that selects the key, quoted for a shell.
+    pub(crate) fn argument(&self) -> String {
+        // SQL's quotes keep a name from looking like an option or a wildcard.
+        let part = |name: &str| {
+            if name
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || it == '_')
+            {
+                return name.to_owned();
+            }
+            identifier(name)
+        };
+        shell::quote(&format!("{}.{}", part(&self.schema), part(&self.table)))
     }
 
     /// Returns whether the key stands for a sequence that belongs to no column.

@@ -38,10 +38,17 @@ keep running. Run the command again to finish an interrupted conversion, to add
 a shard or a table, to change a setting, to repair what `check` reports, or to
 recover after the loss of the cluster. It needs an admin token.
 
+The command refuses to leave a sequence counting locally on several shards,
+unless you skip that sequence or mark it as local.
+
 docs/guide/shards.md has the steps.";
 
 const UNTESTED: &str = "a dry run does not test the link to the listeners, the privileges for the \
     changes, or the locks; a real run tests them before it changes a key";
+
+const DROPPED_SEQUENCES: &str = "a key with a buffer has no local sequence: code that names the \
+    sequence will fail, and pg_get_serial_sequence will return null without an error; see \
+    docs/reference/shards.md#code-that-names-a-sequence";
 
 const SECOND_MS: u64 = 1_000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
@@ -95,9 +102,9 @@ pub(super) struct Args {
     /// Give each native key of the listed shards a new range, such as after a failover that has lost commits
     #[arg(long, conflicts_with_all = ["reserve", "max_age"])]
     renew: bool,
-    /// Ids to leave to the local sequences until their switch [default: up to 1000000]; in a recovery, ids to skip above the shards' highest one
+    /// Ids to leave to the local sequences until their switch [default: up to 1000000]; a recovery requires it: the ids to skip above the shards' highest one, or 0
     #[arg(long, value_name = "N")]
-    margin: Option<NonZeroU64>,
+    margin: Option<u64>,
     /// Longest wait for a table's lock, during which its queries pause
     #[arg(long, value_name = "TIME", default_value = "800ms", value_parser = milliseconds(1, HOUR_MS))]
     lock_timeout: u64,
@@ -127,7 +134,8 @@ impl Args {
                     .or(self.max_age.map(Mode::MaxAgeMs))
                     .or(self.native.then_some(Mode::Native)),
                 range_size: self.range,
-                margin: self.margin,
+                margin: self.margin.and_then(NonZeroU64::new),
+                has_stated_margin: self.margin.is_some(),
                 renews: self.renew,
                 forgotten: forgotten.collect::<Result<_, _>>()?,
             },
@@ -197,6 +205,9 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
             },
         )?;
     }
+    if output.format() == Format::Text && plan.drops_sequences() {
+        output.note(DROPPED_SEQUENCES);
+    }
     findings::print("warning", &preview.warnings, output);
     if args.dry_run {
         if output.format() == Format::Text {
@@ -206,18 +217,7 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
     }
     let shards = counted(surveys.len(), "shard");
     if !args.yes {
-        let mut effect =
-            format!("This changes {shards}, which must be all shards of these tables.");
-        if preview
-            .sequences
-            .iter()
-            .any(|it| it.mode != Some(Mode::Native))
-        {
-            effect.push_str(
-                " A key with a buffer has no local sequence: code that names the sequence will \
-                 fail, and pg_get_serial_sequence will return null.",
-            );
-        }
+        let effect = format!("This changes {shards}, which must be all shards of these tables.");
         confirm(effect, output)?;
     }
 

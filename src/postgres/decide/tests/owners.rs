@@ -3,6 +3,7 @@
 use super::model::{BIGINT, Model, Shard, native, warnings};
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::ranges::Defect;
+use crate::postgres::error::Finding;
 
 const OLD_ADDRESS: &str = "db0:5432/shop";
 
@@ -54,23 +55,18 @@ fn range_of_release_0_8_is_kept_and_gets_its_owner() {
 }
 
 #[test]
-fn another_address_gets_a_warning_in_each_run_and_spends_no_range() {
-    let mut model = replaced();
-    let mark = model.mark();
+fn another_address_is_an_obstacle() {
+    let Finding { what, hint, .. } = replaced().run(&native()).unwrap_err();
 
-    for _ in 0..2 {
-        let text = warnings(&model.run(&native()).unwrap());
-        assert!(
-            text.contains(OLD_ADDRESS) && text.contains("--renew") && text.contains("--forget"),
-            "{text}"
-        );
-    }
-
-    assert_eq!(model.mark(), mark);
+    assert!(what.contains(OLD_ADDRESS), "{what}");
+    assert!(
+        hint.contains("--renew") && hint.contains("--forget"),
+        "{hint}"
+    );
 }
 
 #[test]
-fn each_fix_ends_the_warning_about_an_address() {
+fn each_fix_removes_the_obstacle_of_an_address() {
     let forget = Wanted {
         forgotten: vec![OLD_ADDRESS.to_owned()],
         ..native()

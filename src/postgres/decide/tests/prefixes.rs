@@ -17,6 +17,10 @@ fn clone_all(model: &mut Model) {
     }
 }
 
+fn addresses(model: &Model) -> Vec<String> {
+    model.shards.iter().map(|it| it.address.clone()).collect()
+}
+
 fn prefixed() -> Wanted {
     Wanted {
         prefix: Some("billing.".to_owned()),
@@ -30,9 +34,13 @@ fn repeated_prefix_passes_after_any_event() {
     for event in events {
         let mut model = Model::converted(INTEGER, &[1, 1]);
         model.prefix = "billing.".to_owned();
+        let wanted = Wanted {
+            forgotten: addresses(&model),
+            ..prefixed()
+        };
         event(&mut model);
 
-        assert!(!warnings(&model.run(&prefixed()).unwrap()).contains("--prefix"));
+        assert!(!warnings(&model.run(&wanted).unwrap()).contains("--prefix"));
     }
 }
 
@@ -41,11 +49,12 @@ fn prefix_of_another_converted_table_passes_at_new_addresses() {
     let mut model = Model::converted(INTEGER, &[1, 1]);
     model.prefix = "billing.".to_owned();
     model.other_sequence = Some("shop.carts_id_seq");
-    clone_all(&mut model);
     let wanted = Wanted {
         prefix: Some("shop.".to_owned()),
+        forgotten: addresses(&model),
         ..native()
     };
+    clone_all(&mut model);
 
     assert!(!warnings(&model.run(&wanted).unwrap()).contains("--prefix"));
 }
@@ -71,7 +80,7 @@ fn new_prefix_gets_a_warning_if_an_original_is_listed() {
 fn new_prefix_for_copies_fails_until_a_run_without_it_has_made_them_the_shards() {
     for event in [restore_all, clone_all] {
         let mut model = Model::converted(INTEGER, &[1, 1]);
-        let forgotten = model.shards.iter().map(|it| it.address.clone()).collect();
+        let forgotten = addresses(&model);
         event(&mut model);
 
         let obstacle = model.run(&prefixed()).unwrap_err();

@@ -1,0 +1,121 @@
+//! Decides whether a run of `convert` covers enough keys, shards and ids to leave the keys safe.
+//!
+//! `check` reports every key that counts locally and every shard that is not listed. `convert` refuses
+//! only if its success would hide a repeated id, and otherwise warns.
+
+use std::collections::BTreeSet;
+
+use crate::postgres::decide::Wanted;
+use crate::postgres::decide::decision::PlannedSequence;
+use crate::postgres::decide::recovery;
+use crate::postgres::decide::rules::CONVERT_HINT;
+use crate::postgres::error::Finding;
+use crate::postgres::plan::comparison::Comparison;
+use crate::postgres::state::keys::Key;
+use crate::postgres::state::survey::Survey;
+
+/// The findings about the keys, shards and ids that a run leaves out.
+#[derive(Debug, Default)]
+pub(super) struct Gaps {
+    pub(super) obstacles: Vec<Finding>,
+    pub(super) warnings: Vec<Finding>,
+}
+
+impl Gaps {
+    pub(super) fn new(comparison: &Comparison<'_>, surveys: &[Survey], wanted: &Wanted) -> Self {
+        let mut gaps = Self::default();
+        // A local sequence repeats only the ids of another shard.
+        if surveys.len() > 1 {
+            gaps.obstacles.clone_from(&comparison.local_keys);
+        } else {
+            gaps.warnings.clone_from(&comparison.local_keys);
+        }
+        gaps.add_unlisted_shards(comparison, surveys, wanted);
+        gaps.add_margins(comparison, wanted);
+        gaps
+    }
+
+    fn add_unlisted_shards(
+        &mut self,
+        comparison: &Comparison<'_>,
+        surveys: &[Survey],
+        wanted: &Wanted,
+    ) {
+        let missing: Vec<_> = comparison.peers.missing().collect();
+        if missing.is_empty() {
+            return;
+        }
+        let with_harm = |harm: &str| {
+            let explained = missing.iter().cloned().map(|it| Finding {
+                what: format!("{}, and {harm}", it.what),
+                ..it
+            });
+            Vec::from_iter(explained)
+        };
+        if recovered(comparison).next().is_some() {
+            self.obstacles
+                .extend(with_harm("may hold ids that the cluster has lost"));
+            return;
+        }
+        let new_keys = new_keys(comparison, surveys);
+        // The advice to list the shards would spend their ranges too.
+        if wanted.renews {
+            self.obstacles.extend(new_keys.into_iter().map(skip_hint));
+            self.warnings.extend(missing.into_iter().map(|it| Finding {
+                hint: format!(
+                    "afterwards {CONVERT_HINT} without --renew, so that they record the new ranges"
+                ),
+                ..it
+            }));
+            return;
+        }
+        match new_keys.first() {
+            Some(key) => self.obstacles.extend(with_harm(&format!(
+                "{key} would keep counting locally there"
+            ))),
+            None => self.warnings.extend(missing),
+        }
+    }
+
+    fn add_margins(&mut self, comparison: &Comparison<'_>, wanted: &Wanted) {
+        if comparison.needs_margin && !wanted.has_stated_margin {
+            self.obstacles.push(recovery::missing_margin());
+        }
+        // A margin of 0 cannot cover the leases of a lost shard.
+        if comparison.peers.has_lost_shard
+            && wanted.margin.is_none()
+            && !recovered(comparison).all(PlannedSequence::covers_lost_shards)
+        {
+            self.obstacles.push(Finding::new(
+                "a shard is forgotten or was restored, and it may have had higher ids than the listed ones show",
+                "add --margin N, where N exceeds the ids that it could have leased since the last `convert`, or \
+                 the native ranges that release 0.8.0 has given it; see docs/operate/shards.md#recovery",
+            ));
+        }
+    }
+}
+
+fn recovered<'a, 'b>(
+    comparison: &'a Comparison<'b>,
+) -> impl Iterator<Item = &'a PlannedSequence<'b>> {
+    (comparison.sequences.iter()).filter(|it| it.decision.lost_grants.is_some())
+}
+
+/// Returns the selected keys that count locally on every listed shard that has them.
+fn new_keys<'a>(comparison: &Comparison<'a>, surveys: &[Survey]) -> Vec<&'a Key> {
+    let shared = surveys.iter().flat_map(Survey::shared_keys);
+    let shared: BTreeSet<_> = shared.map(|(key, _)| key.path()).collect();
+    let locals = comparison.sequences.iter().flat_map(|it| it.group.locals());
+    let keys = locals.flat_map(|(_, local)| local.keys.iter().copied());
+    keys.filter(|key| !shared.contains(&key.path())).collect()
+}
+
+fn skip_hint(key: &Key) -> Finding {
+    Finding::new(
+        format!("{key} is not converted, and a shard that is not listed may have higher ids"),
+        format!(
+            "add --skip {}, because a conversion needs all shards",
+            key.argument()
+        ),
+    )
+}
