@@ -205,19 +205,11 @@ fn recovery_warnings(sequences: &[PlannedSequence<'_>]) -> Vec<Finding> {
     if sequences.iter().all(|it| it.decision.lost_grants.is_none()) {
         return Vec::new();
     }
-    let mut warnings = vec![
-        Finding::new(
-            "the shards have ids that this cluster has not granted, and the command cannot know \
-             whether another cluster still grants them",
-            "check --url, and make sure that the old cluster stays stopped",
-        ),
-        Finding::new(
-            "the recovered marks cover only the listed shards, and not the ids that workers have \
-             leased from the same sequences",
-            "if workers use them, add a --margin that covers those ids, or afterwards run `highwater \
-             sequence advance` before they reconnect; see docs/operate/shards.md#recovery",
-        ),
-    ];
+    let mut warnings = vec![Finding::new(
+        "the shards have ids that this cluster has not granted, and the command cannot know \
+         whether another cluster still grants them",
+        "check --url, and make sure that the old cluster stays stopped",
+    )];
     let mut parts = sequences.iter().flat_map(|it| &it.group.parts);
     if parts.all(|part| part.survey.records.shard.is_none()) {
         warnings.push(Finding::new(
