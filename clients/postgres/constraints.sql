@@ -28,7 +28,10 @@ WITH key AS (
     SELECT format('reference from %s.%I', conrelid::regclass, attname),
         format('%1$I <= %2$s OR (SELECT max(%1$I) > %2$s FROM %3$s) IS TRUE', column_name, max_value, relation),
         format('run ALTER TABLE %s ALTER %I TYPE bigint;', conrelid::regclass, attname), false
-    FROM key JOIN pg_constraint ON confrelid = relation AND conparentid = 0
+    -- pg_constraint has no index on confrelid, but a foreign key depends on the column that it refers to.
+    FROM key JOIN pg_depend ON (refclassid, refobjid, refobjsubid, classid, deptype)
+        = ('pg_class'::regclass, relation, number, 'pg_constraint'::regclass, 'n')
+    JOIN pg_constraint c ON c.oid = objid AND confrelid = relation AND conparentid = 0
     JOIN pg_attribute ON (attrelid, attnum) = (conrelid, conkey[array_position(confkey, number)])
     JOIN (VALUES ('smallint'::regtype, 32767), ('integer', 2147483647)) AS types (type, max_value) ON type = atttypid
     WHERE atttypid <> type_id

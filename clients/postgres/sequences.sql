@@ -9,6 +9,19 @@ BEGIN
     EXECUTE format('ALTER ROUTINE %s OWNER TO %s', routine, (SELECT proowner::regrole FROM pg_proc WHERE oid = 'highwater.cap'::regproc));
 END $$;
 
+-- Drops the amendments to a record, which are named after it. src/postgres/state/record.rs describes them.
+CREATE OR REPLACE PROCEDURE highwater.drop_amendments(record_name text) LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    page regprocedure;
+BEGIN
+    -- Unlike a pattern, these bounds can use the index. A page's number follows the underscore.
+    FOR page IN SELECT oid FROM pg_proc WHERE pronamespace = 'highwater'::regnamespace
+        AND proname BETWEEN (record_name || '_0')::name AND (record_name || '_a')::name
+    LOOP
+        EXECUTE format('DROP FUNCTION %s', page);
+    END LOOP;
+END $$;
+
 -- Sets the maximum of a local sequence, so that it cannot reach the ids of the shared one.
 CREATE OR REPLACE FUNCTION highwater.cap(source regclass, max_value bigint) RETURNS void
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$

@@ -15,6 +15,7 @@ use highwater_common::wire::{AdvancedBody, ProblemCode};
 use serde_json::json;
 
 use crate::import::existing::value;
+use crate::postgres::apply::journal::Journal;
 use crate::postgres::decide::decision::Decision;
 use crate::postgres::decide::group::{Local, Part};
 use crate::postgres::decide::ranges::{self, Ranges};
@@ -26,7 +27,7 @@ use crate::postgres::shard::locks::Ddl;
 use crate::postgres::shard::{End, Shard};
 use crate::postgres::sql::literal;
 use crate::postgres::state::keys::{Key, LocalSequence};
-use crate::postgres::state::record::{LocalRecord, NativeRange, SequenceRecord};
+use crate::postgres::state::record::{Amendment, LocalRecord, NativeRange, SequenceRecord};
 
 /// The number of times that other grants may take most of a range before the command gets it.
 const ADVANCE_ATTEMPTS: usize = 5;
@@ -47,23 +48,24 @@ pub(super) struct Assignment<'a> {
 
 impl Assignment<'_> {
     /// Gives a range to each sequence that needs one. Takes the shard's record, and returns the new one.
-    pub(super) async fn run(&self, mut record: SequenceRecord) -> Result<SequenceRecord, Error> {
+    pub(super) async fn run(&self, record: SequenceRecord) -> Result<SequenceRecord, Error> {
+        let mut journal = Journal::new(record, self.ranges.sizes.of_part(self.part).count());
         for local in &self.part.locals {
             if let Some(&size) = self.ranges.sizes.moved.get(&self.part.id_of(local)) {
-                self.move_sequence(local, size, &mut record).await?;
+                self.move_sequence(local, size, &mut journal).await?;
             }
         }
         for restoration in self.part.restorations() {
-            self.restore(&restoration, &mut record).await?;
+            self.restore(&restoration, &mut journal).await?;
         }
-        Ok(record)
+        Ok(journal.record)
     }
 
     async fn move_sequence(
         &self,
         local: &Local<'_>,
         size: u64,
-        record: &mut SequenceRecord,
+        journal: &mut Journal,
     ) -> Result<(), Error> {
         let sequence = local.sequence;
         let mut range = self.take_range(sequence, &local.keys, size).await?;
@@ -75,26 +77,19 @@ impl Assignment<'_> {
             range.first,
             range.last
         );
-        record
-            .former_ranges
-            .extend(local.range.map(NativeRange::bounds));
+        let mut former_ranges = Vec::from_iter(local.range.map(NativeRange::bounds));
         // After an interruption, the next run must still renew the ranges that have these ids.
-        let id = (self.shard.id, sequence.oid);
-        record.former_ranges.extend(self.ranges.unconfined.get(&id));
-        record
-            .locals
-            .retain(|it| it.range.is_none() || it.range.as_ref() != local.range);
-        record.put(LocalRecord::new(
-            sequence.clone(),
-            &local.keys,
-            None,
-            Some(range),
-        ));
-        record.keys.extend(local.keys_with_default());
+        former_ranges.extend(self.ranges.unconfined.get(&self.part.id_of(local)));
+        let store = journal.amend(Amendment {
+            local: LocalRecord::new(sequence.clone(), &local.keys, None, Some(range)),
+            former_relation: None,
+            keys: local.keys_with_default().collect(),
+            former_ranges,
+        });
         let ddl = Ddl {
             subject: &sequence.relation,
             keys: &[],
-            statement: format!("{call}; {}", record.statement()),
+            statement: format!("{call}; {store}"),
             end: self.end,
         };
         ddl.run(self.shard, self.options.lock_timeout).await
@@ -103,7 +98,7 @@ impl Assignment<'_> {
     async fn restore(
         &self,
         restoration: &Restoration<'_>,
-        record: &mut SequenceRecord,
+        journal: &mut Journal,
     ) -> Result<(), Error> {
         let Restoration { keys, .. } = restoration;
         let sequence = restoration.sequence(self.shard, self.decision).await?;
@@ -125,25 +120,29 @@ impl Assignment<'_> {
             range.first,
             range.last
         );
-        record.locals.retain(|it| Some(it) != restoration.recorded);
         let mut local = LocalRecord::new(sequence, keys, None, Some(range));
-        record.put(local.clone());
+        let store = journal.amend(Amendment {
+            local: local.clone(),
+            former_relation: restoration.recorded.map(|it| it.original.relation.clone()),
+            keys: Vec::new(),
+            former_ranges: Vec::new(),
+        });
         let ddl = Ddl {
             subject: keys.first().map_or("a table", |key| &key.relation),
             keys,
-            statement: format!("{call}; {}", record.statement()),
+            statement: format!("{call}; {store}"),
             end: self.end,
         };
         ddl.run(self.shard, self.options.lock_timeout).await?;
 
-        // The sequence has had no number until now. The shard's next record includes it.
+        // The sequence has had no number until now. The shard's next whole record includes it.
         if let (End::Commit, Some(range)) = (self.end, &mut local.range) {
             let query = format!(
                 "SELECT {}::regclass::oid",
                 literal(&local.original.relation)
             );
             range.sequence_oid = self.shard.read(&query).await?.pop();
-            record.put(local);
+            journal.record.put(local);
         }
         Ok(())
     }

@@ -12,7 +12,8 @@
 //! shards are capped below that id. Only one sequence is capped at a time, so a margin has to last
 //! only for these steps.
 //!
-//! A shard's record changes in the same transaction as the cap or the default that it describes.
+//! A shard records all of its caps in the transaction of the first one. It records each range and each
+//! default in the transaction that sets it.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use highwater_client::{Client, Run};
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
+use crate::postgres::apply::journal::Journal;
 use crate::postgres::apply::native::Assignment;
 use crate::postgres::decide::decision::{Change, Decision, PlannedSequence, granted_id};
 use crate::postgres::decide::group::Part;
@@ -33,7 +35,7 @@ use crate::postgres::shard::{End, Shard, each, parts_of};
 use crate::postgres::sql::{self, identifier, literal};
 use crate::postgres::state::buffer::Mode;
 use crate::postgres::state::keys::{Key, LocalSequence};
-use crate::postgres::state::record::{LocalRecord, NativeRange, SequenceRecord};
+use crate::postgres::state::record::{Amendment, LocalRecord, NativeRange, SequenceRecord};
 
 /// The number of times that a shard tries to fill a buffer. Each attempt uses the next node.
 const FILL_ATTEMPTS: usize = 3;
@@ -213,6 +215,8 @@ impl<'a> Conversion<'a> {
             locals: part.record.map(|it| it.locals.clone()).unwrap_or_default(),
             former_ranges: part.former_ranges().collect(),
         };
+        // A migration may have renamed a native sequence.
+        record.remove_ranges(part.locals.iter().filter_map(|local| local.range));
         for local in &part.locals {
             let original = LocalSequence {
                 max_value: part
@@ -224,8 +228,6 @@ impl<'a> Conversion<'a> {
                 ..local.sequence.clone()
             };
             if local.range.is_some() {
-                // A migration may have renamed the sequence.
-                record.locals.retain(|it| it.range.as_ref() != local.range);
                 record.keys.extend(local.keys_with_default());
             }
             let cap = decision.limits.cap_of(part.shard().id, local.sequence);
@@ -241,9 +243,10 @@ impl<'a> Conversion<'a> {
 
     async fn cap(&self, shard: &Shard, part: &Part<'_>, decision: &Decision) -> Result<(), Error> {
         let record = self.record(part, decision);
-        if part.locals.iter().all(|it| it.range.is_some()) && part.record != Some(&record) {
-            return shard.execute(&record.statement(), End::Commit).await;
-        }
+        // The amendments of this run must not mix with those of an interrupted one.
+        let is_stored =
+            part.record == Some(&record) && !part.survey.records.amended.contains(&record.name);
+        let mut store = (!is_stored).then(|| record.statement());
         for local in &part.locals {
             let relation = &local.sequence.relation;
             let Some(cap) = decision.limits.cap_of(part.shard().id, local.sequence) else {
@@ -255,13 +258,16 @@ impl<'a> Conversion<'a> {
                 statement: format!(
                     "SELECT highwater.cap({}, {cap}); {}",
                     literal(relation),
-                    record.statement()
+                    store.take().unwrap_or_default()
                 ),
                 end: End::Commit,
             };
             ddl.run(shard, self.options.lock_timeout).await?;
         }
-        Ok(())
+        match store {
+            Some(statement) => shard.execute(&statement, End::Commit).await,
+            None => Ok(()),
+        }
     }
 
     /// Fills a buffer. Taking an id from an empty reserve proves that the shard can lease, whereas
@@ -328,7 +334,7 @@ impl<'a> Conversion<'a> {
         end: End,
     ) -> Result<SequenceRecord, Error> {
         let name = literal(&self.sequence.group.name);
-        let mut record = self.record(part, decision);
+        let record = self.record(part, decision);
         for (key, sequence) in part.unbound_keys() {
             self.alter(shard, &[key], key.bind_statement(sequence), end)
                 .await?;
@@ -346,22 +352,16 @@ impl<'a> Conversion<'a> {
             };
             return assignment.run(record).await;
         }
+        let mut journal = Journal::new(record, part.locals.len());
         for local in &part.locals {
-            record.keys.extend(local.keys_with_default());
-            record
-                .former_ranges
-                .extend(local.range.map(NativeRange::bounds));
-            record.put(LocalRecord::new(
-                local.sequence.clone(),
-                &local.keys,
-                None,
-                None,
-            ));
+            let store = journal.amend(Amendment {
+                local: LocalRecord::new(local.sequence.clone(), &local.keys, None, None),
+                former_relation: None,
+                keys: local.keys_with_default().collect(),
+                former_ranges: Vec::from_iter(local.range.map(NativeRange::bounds)),
+            });
             let source = literal(&local.sequence.relation);
-            let statement = format!(
-                "SELECT highwater.switch_sequence({source}, {name}); {}",
-                record.statement()
-            );
+            let statement = format!("SELECT highwater.switch_sequence({source}, {name}); {store}");
             self.alter(shard, &local.keys, statement, end).await?;
         }
         for key in part.lost_keys() {
@@ -373,7 +373,7 @@ impl<'a> Conversion<'a> {
             );
             self.alter(shard, &[key], statement, end).await?;
         }
-        Ok(record)
+        Ok(journal.record)
     }
 
     async fn alter(

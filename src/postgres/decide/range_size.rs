@@ -100,7 +100,8 @@ impl Sizes {
             sizes.reduce(&room);
             warnings.extend(room.reduction_warning(&sizes, wanted));
         }
-        sizes.change(|size| size.max(room.smallest_size()));
+        let smallest_size = room.smallest_size();
+        sizes.change(|size| size.max(smallest_size));
         sizes.moved.retain(|id, size| outgrown.get(id) < Some(size));
 
         room.require_fit(&sizes)?;

@@ -15,7 +15,7 @@ use crate::postgres::decide::margin::{Counter, CounterId, Limits};
 use crate::postgres::decide::peers;
 use crate::postgres::decide::range_size::Sizes;
 use crate::postgres::decide::reading::Reading;
-use crate::postgres::decide::unused::{self, Holder};
+use crate::postgres::decide::unused::{self, Holder, Taken};
 use crate::postgres::error::{Finding, Risk};
 use crate::postgres::state::database::{Database, ShardId};
 use crate::postgres::state::keys::Reference;
@@ -164,9 +164,10 @@ impl Ranges {
             }
             expected.extend((next > first).then(|| (shard, [first, next - 1])));
         }
+        let readings: BTreeMap<_, _> = reading.ranges.iter().map(|it| (it.id, it)).collect();
         for (part, local) in group.locals() {
             let id = part.id_of(local);
-            let Some(read) = reading.ranges.iter().find(|read| read.id == id) else {
+            let Some(read) = readings.get(&id) else {
                 continue;
             };
             if sizes.moved.contains_key(&id) {
@@ -287,19 +288,18 @@ fn defects(
     unconfined: &BTreeMap<CounterId, [u64; 2]>,
     wanted: &Wanted,
 ) -> BTreeMap<CounterId, Defect> {
+    let present = reading.ranges.iter().map(|it| (it.id, it.range.bounds()));
+    let held = present.chain(unconfined.clone());
+    let held = held.map(|(id, bounds)| (bounds, Some(Holder::Sequence(id))));
+    let former = group.parts.iter().flat_map(Part::former_ranges);
+    let taken = Taken::new(held.chain(former.map(|bounds| (bounds, None))));
     let mut defects = BTreeMap::new();
     for RangeReading {
         id, range, defect, ..
     } in &reading.ranges
     {
         // Either copy may have used the ids that the other has left.
-        let present = reading.ranges.iter().map(|it| (it.id, it.range.bounds()));
-        let others = present
-            .chain(unconfined.clone())
-            .filter(|(other, _)| other != id);
-        let former = group.parts.iter().flat_map(Part::former_ranges);
-        let mut taken = others.map(|(_, bounds)| bounds).chain(former);
-        let overlaps = taken.any(|bounds| unused::overlap(range.bounds(), bounds));
+        let overlaps = taken.overlaps(range.bounds(), Holder::Sequence(*id));
         let is_behind = reading.repeating.contains(&Holder::Sequence(*id));
         let defect = (overlaps.then_some(Defect::Overlaps))
             .or(*defect)

@@ -13,61 +13,80 @@ use crate::postgres::state::keys::{Key, LocalSequence};
 
 /// The number of a table's highest ids that show whether each value of its sequence is one id.
 const SAMPLED_IDS: usize = 10;
+/// The number of ranges that one query searches in an indexed key. Each schema can have a range, so a
+/// query for all ranges in each schema would cost the square of their number.
+const RANGES_PER_QUERY: usize = 32;
 
 /// Returns the highest id of these keys, or 0 if they have no positive one.
 pub(crate) async fn stored_id(shard: &Shard, keys: &[&Key]) -> Result<u64, Error> {
-    let ids = highest_stored(shard, keys, |_| String::new()).await?;
-    Ok(ids.into_iter().max().unwrap_or(0))
+    let mut highest = 0;
+    for key in storing_keys(keys) {
+        let ids = highest_stored(shard, key, "").await?;
+        highest = ids.into_iter().fold(highest, u64::max);
+    }
+    Ok(highest)
 }
 
-/// Returns the highest id of each key within each of these ranges. A key without an index is scanned
-/// only once.
+/// Returns the highest id of each key within each of these ranges, which are in ascending order. A
+/// large table without an index is scanned only once.
 pub(crate) async fn stored_ids_within(
     shard: &Shard,
     keys: &[&Key],
     ranges: &[[u64; 2]],
 ) -> Result<Vec<u64>, Error> {
-    if ranges.is_empty() {
-        return Ok(Vec::new());
+    let mut ids = Vec::new();
+    for key in storing_keys(keys) {
+        let column = identifier(&key.column);
+        let batch_size = if key.needs_index {
+            ranges.len()
+        } else {
+            RANGES_PER_QUERY
+        };
+        let mut rest = ranges;
+        while !rest.is_empty() {
+            let (lower, batch) = rest.split_at(rest.len().saturating_sub(batch_size));
+            ids.extend(highest_stored(shard, key, &within(&column, batch)).await?);
+            let Some([start, _]) = batch.first().filter(|_| !lower.is_empty()) else {
+                break;
+            };
+            // The key has no id in the ranges that start above its next lower id.
+            let filter = format!("WHERE {column} < {start}");
+            let next_id = highest_stored(shard, key, &filter)
+                .await?
+                .pop()
+                .unwrap_or(0);
+            (rest, _) = lower.split_at(lower.partition_point(|[first, _]| *first <= next_id));
+        }
     }
-    let starts = sql::array(
-        ranges
-            .iter()
-            .map(|[first, _]| first)
-            .collect::<BTreeSet<_>>(),
-    );
-    highest_stored(shard, keys, |column| {
-        let tests = ranges
-            .iter()
-            .map(|[first, last]| format!("{column} BETWEEN {first} AND {last}"));
-        let is_within = tests.collect::<Vec<_>>().join(" OR ");
-        format!("WHERE {is_within} GROUP BY width_bucket({column}::numeric, {starts}::numeric[])")
-    })
-    .await
+    Ok(ids)
 }
 
-async fn highest_stored(
-    shard: &Shard,
-    keys: &[&Key],
-    filter: impl Fn(&str) -> String,
-) -> Result<Vec<u64>, Error> {
-    let mut highest = Vec::new();
-    for key in keys.iter().filter(|key| !key.is_free_sequence()) {
-        // The query of a table covers its partitions, which the role may be unable to read.
-        let is_parent = |other: &&Key| !other.is_inherited && other.path() == key.path();
-        if key.is_inherited && keys.iter().any(is_parent) {
-            continue;
-        }
-        let query = format!(
-            "SELECT trunc(least(greatest(max({})::numeric, 0), {})) FROM {} {}",
-            identifier(&key.column),
-            i64::MAX,
-            key.relation,
-            filter(&identifier(&key.column))
-        );
-        highest.extend(shard.read::<u64>(&query).await.map_err(explain_denial)?);
-    }
-    Ok(highest)
+/// Returns the clauses that select the ids within these ranges, and group them by their range.
+fn within(column: &str, ranges: &[[u64; 2]]) -> String {
+    let starts = sql::array(BTreeSet::from_iter(ranges.iter().map(|[first, _]| first)));
+    let tests = (ranges.iter()).map(|[first, last]| format!("{column} BETWEEN {first} AND {last}"));
+    let is_within = tests.collect::<Vec<_>>().join(" OR ");
+    format!("WHERE {is_within} GROUP BY width_bucket({column}::numeric, {starts}::numeric[])")
+}
+
+/// Returns the keys whose tables must be read. The query of a table covers its partitions, which the
+/// role may be unable to read.
+fn storing_keys<'a>(keys: &[&'a Key]) -> Vec<&'a Key> {
+    let columns = keys.iter().copied().filter(|key| !key.is_free_sequence());
+    let parents = columns.clone().filter(|key| !key.is_inherited);
+    let parents: BTreeSet<_> = parents.map(Key::path).collect();
+    let storing = columns.filter(|key| !(key.is_inherited && parents.contains(&key.path())));
+    storing.collect()
+}
+
+async fn highest_stored(shard: &Shard, key: &Key, filter: &str) -> Result<Vec<u64>, Error> {
+    let query = format!(
+        "SELECT trunc(least(greatest(max({})::numeric, 0), {})) FROM {} {filter}",
+        identifier(&key.column),
+        i64::MAX,
+        key.relation
+    );
+    shard.read(&query).await.map_err(explain_denial)
 }
 
 /// Returns the highest id that a buffer has leased, or 0. The registers keep it after a restart, a

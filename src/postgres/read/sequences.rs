@@ -73,7 +73,8 @@ async fn find_repeating(
     positions: &[Positions],
 ) -> Result<BTreeSet<Holder>, Error> {
     let mut unused = read_unused(group, shards, positions).await?;
-    let ranges: Vec<_> = unused.iter().map(|unused| unused.bounds).collect();
+    let mut ranges: Vec<_> = unused.iter().map(|unused| unused.bounds).collect();
+    ranges.sort_unstable();
     let stored_ids = each(parts_of(group, shards), async |(shard, part)| {
         positions::stored_ids_within(shard, &Vec::from_iter(part.keys()), &ranges).await
     });

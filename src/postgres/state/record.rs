@@ -4,8 +4,12 @@
 //! Each record is a function that returns its JSON. Unlike a table, a function is in no publication
 //! and in every schema dump, and a data-only restore cannot replace it. The command reads the JSON
 //! from the catalog, so it needs no privilege and no other routine.
+//!
+//! The record of a shared sequence lists all of its local sequences, and thousands of schemas can have one.
+//! A run therefore stores the change to a single local sequence as an amendment. Writing the whole
+//! record removes its amendments, so only an unfinished run leaves any.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use highwater_common::sequence::TimeLayout;
 use serde::{Deserialize, Serialize};
@@ -23,7 +27,15 @@ pub(crate) type ExpectedKeys = BTreeMap<KeyPath, (String, Option<Mode>)>;
 pub(crate) struct Records {
     /// `None` if only release 0.7.0 or the scripts have converted the shard.
     pub(crate) shard: Option<ShardRecord>,
+    /// Each record includes its amendments.
     pub(crate) sequences: BTreeMap<String, SequenceRecord>,
+    /// The names of the records that have amendments.
+    pub(crate) amended: BTreeSet<String>,
+    /// Each capped sequence as it was before, by its cap and its name, and by its cap and its number.
+    capped_by_name: BTreeMap<(u64, String), LocalSequence>,
+    capped_by_oid: BTreeMap<(u64, u32), LocalSequence>,
+    /// The name of the record that has each range, by the bounds and the increment of the range.
+    range_names: BTreeMap<[u64; 3], String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -31,6 +43,27 @@ pub(crate) struct Records {
 pub(crate) enum Record {
     Shard(ShardRecord),
     Sequence(SequenceRecord),
+    Amendments(AmendmentPage),
+}
+
+/// Consecutive amendments to the record of one shared sequence.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct AmendmentPage {
+    pub(crate) name: String,
+    /// The position among the pages of that record.
+    pub(crate) number: usize,
+    pub(crate) amendments: Vec<Amendment>,
+}
+
+/// The change to a record when one local sequence gets a range, or is dropped or restored.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Amendment {
+    pub(crate) local: LocalRecord,
+    /// The name that a restored sequence had before its switch.
+    pub(crate) former_relation: Option<String>,
+    /// The additions to the record's fields of the same names.
+    pub(crate) keys: Vec<KeyPath>,
+    pub(crate) former_ranges: Vec<[u64; 2]>,
 }
 
 /// The record of the shard itself.
@@ -71,7 +104,7 @@ pub(crate) struct SequenceRecord {
     /// The keys whose defaults take their ids from it.
     pub(crate) keys: BTreeSet<KeyPath>,
     /// The local sequences that it replaces or has replaced.
-    pub(crate) locals: Vec<LocalRecord>,
+    pub(crate) locals: LocalRecords,
     /// The bounds of the ids that its sequences could use earlier. A clone of its disk may still have them.
     pub(crate) former_ranges: Vec<[u64; 2]>,
 }
@@ -85,6 +118,39 @@ pub(crate) struct SharedSettings {
     pub(crate) max_lease: u64,
     pub(crate) cache: u64,
     pub(crate) time: Option<TimeLayout>,
+}
+
+/// The records of local sequences, by their names. A shard stores them as a list.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<LocalRecord>", into = "Vec<LocalRecord>")]
+pub(crate) struct LocalRecords(BTreeMap<String, LocalRecord>);
+
+impl LocalRecords {
+    pub(crate) fn iter(&self) -> btree_map::Values<'_, String, LocalRecord> {
+        self.0.values()
+    }
+}
+
+impl<'a> IntoIterator for &'a LocalRecords {
+    type Item = &'a LocalRecord;
+    type IntoIter = btree_map::Values<'a, String, LocalRecord>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        self.iter()
+    }
+}
+
+impl From<Vec<LocalRecord>> for LocalRecords {
+    fn from(locals: Vec<LocalRecord>) -> Self {
+        let named = (locals.into_iter()).map(|it| (it.original.relation.clone(), it));
+        Self(named.collect())
+    }
+}
+
+impl From<LocalRecords> for Vec<LocalRecord> {
+    fn from(locals: LocalRecords) -> Self {
+        locals.0.into_values().collect()
+    }
 }
 
 /// A local sequence as it was before the conversion.
@@ -145,8 +211,11 @@ impl LocalRecord {
 impl NativeRange {
     /// Returns whether a sequence has the bounds and the increment of the range.
     pub(crate) fn confines(&self, sequence: &LocalSequence) -> bool {
-        let found = [sequence.min_value, sequence.max_value, sequence.increment];
-        found.map(|it| u64::try_from(it).ok()) == [self.first, self.last, self.increment].map(Some)
+        options_of(sequence) == Some(self.options())
+    }
+
+    const fn options(&self) -> [u64; 3] {
+        [self.first, self.last, self.increment]
     }
 
     /// Returns whether the key is in the table that had the range.
@@ -183,15 +252,50 @@ impl NativeRange {
 impl Records {
     pub(crate) fn new(found: Vec<Record>) -> Self {
         let mut records = Self::default();
+        let mut pages = Vec::new();
         for record in found {
             match record {
                 Record::Shard(record) => records.shard = Some(record),
                 Record::Sequence(record) => {
                     records.sequences.insert(record.name.clone(), record);
                 }
+                Record::Amendments(page) => pages.push(page),
             }
         }
+        pages.sort_by_key(|page| page.number);
+        for page in pages {
+            if let Some(record) = records.sequences.get_mut(&page.name) {
+                for amendment in page.amendments {
+                    record.amend(amendment);
+                }
+            }
+            records.amended.insert(page.name);
+        }
+        records.index();
         records
+    }
+
+    fn index(&mut self) {
+        for (name, record) in &self.sequences {
+            for LocalRecord {
+                original,
+                cap,
+                range,
+                ..
+            } in &record.locals
+            {
+                if let Some(cap) = *cap {
+                    let by_name = self.capped_by_name.entry((cap, original.relation.clone()));
+                    by_name.or_insert_with(|| original.clone());
+                    let by_oid = self.capped_by_oid.entry((cap, original.oid));
+                    by_oid.or_insert_with(|| original.clone());
+                }
+                if let Some(range) = range {
+                    let by_range = self.range_names.entry(range.options());
+                    by_range.or_insert_with(|| name.clone());
+                }
+            }
+        }
     }
 
     /// Returns the keys that these records list.
@@ -209,26 +313,16 @@ impl Records {
 
     /// Returns the record with the range whose bounds a sequence has.
     pub(crate) fn with_range_of(&self, sequence: &LocalSequence) -> Option<&SequenceRecord> {
-        self.sequences.values().find(|record| {
-            let mut ranges = record
-                .locals
-                .iter()
-                .filter_map(|local| local.range.as_ref());
-            ranges.any(|range| range.confines(sequence))
-        })
+        self.sequences
+            .get(self.range_names.get(&options_of(sequence)?)?)
     }
 
     /// Returns a sequence as it was before its cap, if it still has that cap.
     pub(crate) fn before_cap(&self, sequence: &LocalSequence) -> Option<&LocalSequence> {
         let cap = u64::try_from(sequence.max_value).ok()?;
-        let locals = self.sequences.values().flat_map(|record| &record.locals);
-        let capped = locals.filter(|it| it.cap == Some(cap));
-        let mut originals = capped.map(|it| &it.original);
         // A restore changes the number of a sequence, and a migration may change its name.
-        let by_name = originals
-            .clone()
-            .find(|it| it.relation == sequence.relation);
-        let original = by_name.or_else(|| originals.find(|it| it.oid == sequence.oid))?;
+        let by_name = self.capped_by_name.get(&(cap, sequence.relation.clone()));
+        let original = by_name.or_else(|| self.capped_by_oid.get(&(cap, sequence.oid)))?;
         (original.max_value > sequence.max_value).then_some(original)
     }
 }
@@ -240,12 +334,20 @@ impl ShardRecord {
     }
 }
 
+impl AmendmentPage {
+    /// Returns the statement that stores the page.
+    pub(crate) fn statement(self) -> String {
+        let subject = format!("{}_{}", subject_of(&self.name), self.number);
+        statement(&subject, &Record::Amendments(self))
+    }
+}
+
 impl SequenceRecord {
-    /// Returns the statement that stores the record.
+    /// Returns the statements that store the record, and remove its amendments.
     pub(crate) fn statement(&self) -> String {
-        // A sequence's name can be longer than an identifier.
-        let hash = blake3::hash(self.name.as_bytes()).to_string();
-        statement(&format!("{hash:.16}"), &Record::Sequence(self.clone()))
+        let subject = subject_of(&self.name);
+        let store = statement(&subject, &Record::Sequence(self.clone()));
+        format!("{store}; CALL highwater.drop_amendments('record_of_{subject}')")
     }
 
     /// Returns the highest id that the local sequences could reach before their first ranges, or 0.
@@ -260,10 +362,36 @@ impl SequenceRecord {
 
     /// Adds the record of a local sequence, or replaces the earlier one.
     pub(crate) fn put(&mut self, local: LocalRecord) {
-        self.locals
-            .retain(|it| it.original.relation != local.original.relation);
-        self.locals.push(local);
+        self.locals.0.insert(local.original.relation.clone(), local);
     }
+
+    /// Removes the records of the local sequences that have these ranges.
+    pub(crate) fn remove_ranges<'a>(&mut self, ranges: impl Iterator<Item = &'a NativeRange>) {
+        let ranges: BTreeSet<_> = ranges.map(NativeRange::options).collect();
+        let is_listed = |range: &NativeRange| ranges.contains(&range.options());
+        (self.locals.0).retain(|_, local| !local.range.as_ref().is_some_and(is_listed));
+    }
+
+    pub(crate) fn amend(&mut self, amendment: Amendment) {
+        if let Some(relation) = &amendment.former_relation {
+            self.locals.0.remove(relation);
+        }
+        self.put(amendment.local);
+        self.keys.extend(amendment.keys);
+        self.former_ranges.extend(amendment.former_ranges);
+    }
+}
+
+/// Returns the bounds and the increment of a sequence, unless one of them is negative.
+fn options_of(sequence: &LocalSequence) -> Option<[u64; 3]> {
+    let options = [sequence.min_value, sequence.max_value, sequence.increment];
+    let [first, last, increment] = options.map(|it| u64::try_from(it).ok());
+    Some([first?, last?, increment?])
+}
+
+/// Returns a hash of a sequence's name, which can be longer than an identifier.
+fn subject_of(name: &str) -> String {
+    format!("{:.16}", blake3::hash(name.as_bytes()).to_string())
 }
 
 fn statement(subject: &str, record: &Record) -> String {

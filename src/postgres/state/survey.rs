@@ -1,6 +1,7 @@
 //! The state of a shard: its keys, its records, its routines and its buffers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::postgres::state::buffer::{Buffer, Mode};
 use crate::postgres::state::database::Database;
@@ -131,18 +132,31 @@ impl Survey {
     /// Finds the recorded range of each local sequence. A migration can rename a sequence or its table, or
     /// replace the sequence, so any one of its name, its key and its bounds identifies it.
     fn find_ranges(&mut self) {
-        let mut unmatched = Vec::new();
+        let mut by_name: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
         for (name, record) in &self.records.sequences {
-            unmatched.extend(
-                record
-                    .locals
-                    .iter()
-                    .filter_map(|it| Some((name, it, it.range.as_ref()?))),
-            );
+            for local in &record.locals {
+                let found = local.range.as_ref().map(|range| (name, local, range));
+                by_name
+                    .entry(&local.original.relation)
+                    .or_default()
+                    .extend(found);
+            }
         }
+        for sequence in self
+            .keys
+            .iter()
+            .filter_map(|key| key.source.local_sequence())
+        {
+            if let Entry::Vacant(entry) = self.ranges.entry(sequence.oid)
+                && let Some(found) = by_name.get_mut(&sequence.relation)
+                && let Some((name, _, range)) = found.pop_front()
+            {
+                entry.insert((name.clone(), range.clone()));
+            }
+        }
+        let mut unmatched: Vec<_> = by_name.into_values().flatten().collect();
         type Test = fn(&LocalRecord, &NativeRange, &Key, &LocalSequence) -> bool;
-        let tests: [Test; 4] = [
-            |record, _, _, sequence| record.original.relation == sequence.relation,
+        let tests: [Test; 3] = [
             |record, range, _, sequence| {
                 record.original.oid == sequence.oid && range.confines(sequence)
             },
@@ -188,12 +202,13 @@ impl Survey {
         (self.native_keys()).any(|(key, (_, range))| range.may_belong_to(&self.shard.setup, key))
     }
 
-    pub(crate) fn has_sequence(&self, relation: &str) -> bool {
-        let mut sequences = self
+    /// Returns the qualified names of the local sequences that can have a range.
+    pub(crate) fn sequence_relations(&self) -> BTreeSet<&String> {
+        let sequences = self
             .keys
             .iter()
             .filter_map(|key| key.source.local_sequence());
-        sequences.any(|sequence| sequence.relation == relation)
+        sequences.map(|sequence| &sequence.relation).collect()
     }
 
     /// Returns the converted keys that take their ids from the cluster, or would with their default.
