@@ -3,6 +3,7 @@
 import itertools
 import json
 import re
+import subprocess
 
 from nodes import Case
 from orm_support import class_scope
@@ -13,6 +14,13 @@ MARGIN = 1_000_000
 CONFLICT = 4
 CHECK_FAILED = 10
 NUMBERS = itertools.count(1)
+
+
+def hinted_option(text, option):
+    """Returns the arguments that a shell makes of the first such option in a message."""
+    words = re.search(rf"{option} (\$'[^']*'|(?:'[^']*'|\\'|[^\s';,])+)", text)[0]
+    printed = subprocess.run(["bash", "-c", rf"printf '%s\0' {words}"], capture_output=True, text=True, check=True)
+    return printed.stdout.split("\0")[:-1]
 
 
 class Database:

@@ -80,6 +80,8 @@ postgres_tests! {
     convert_finishes_after_a_kill_at_each_step: "test_interruptions.Interruptions",
     #[ignore = "extends check_finds_each_problem: run scripts/test-release"]
     check_accounts_for_sequences_objects_and_shards: "test_check",
+    convert_leaves_no_key_counting_locally: "test_coverage",
+    many_schemas_share_a_record: "test_many_schemas",
     check_fails_or_damaged_shards_work: "test_damage.RandomDamage",
     #[ignore = "extends the random damage: run scripts/test-release"]
     check_fails_or_damaged_shards_work_with_more_seeds: "test_damage.MoreSeeds",
@@ -91,6 +93,7 @@ postgres_tests! {
     commands_claim_no_more_than_they_know: "test_native_owners.Claims",
     shards_return_to_their_own_sequences: "test_native.WayBack",
     shards_recover_a_new_cluster_under_load: "test_recovery.UnderLoad",
+    recovery_needs_a_stated_margin: "test_recovery.StatedMargin",
     shards_recover_a_restored_cluster: "test_recovery.RestoredCluster",
     #[ignore = "extends the recovery under load: run scripts/test-release"]
     shards_recover_each_kind_of_sequence: "test_recovery.NewCluster",

@@ -2,11 +2,10 @@
 
 import json
 import re
-import shlex
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
-from conversion import CHECK_FAILED, CONFLICT, MARGIN, Conversion, Database
+from conversion import CHECK_FAILED, CONFLICT, MARGIN, Conversion, Database, hinted_option
 from nodes import PATIENCE, wait_until
 from psycopg import errors
 
@@ -47,7 +46,7 @@ class Sequences(Reports):
             "CREATE SEQUENCE photos_ids; CREATE TABLE photos (id bigint PRIMARY KEY DEFAULT nextval('photos_ids'::text))"
         )
         shards = [Database(self, schema) for _ in range(2)]
-        self.assertIn("by name", self.skipped(self.preview(*shards))[f"{self.table}.id"])
+        self.assertIn("by name", self.skipped(self.preview(shards[0]))[f"{self.table}.id"])
 
         (problem,) = self.problems(*shards)
         self.follow(problem, *shards)
@@ -306,15 +305,15 @@ class Sharing(Reports):
         self.convert(forum)
         return forum, self.shard("SELECT setval('photos_id_seq', 2000000000)")
 
-    def test_unlisted_shard_is_a_warning_until_it_is_forgotten(self):
+    def test_unlisted_shard_fails_check_until_it_is_forgotten(self):
         kept, gone = self.shard(), self.shard()
         self.convert(kept, gone)
 
-        (warning,) = json.loads(self.check(kept, "--json"))["warnings"]
+        (problem,) = self.problems(kept)
 
-        self.assertIn(f"{gone.name} was converted with these shards, but is not listed", warning["what"])
-        self.assertEqual(self.convert(kept)["warnings"], [warning])
-        self.convert(kept, *shlex.split(re.search("--forget .*", warning["hint"])[0]))
+        self.assertIn(f"{gone.name} was converted with these shards, but is not listed", problem["what"])
+        self.assertEqual(self.convert(kept)["warnings"], [problem])
+        self.convert(kept, *hinted_option(problem["hint"], "--forget"))
         self.assertEqual(json.loads(self.check(kept, "--json"))["warnings"], [])
 
     def test_lost_sequence_is_not_recreated_until_an_unlisted_shard_is_forgotten(self):
@@ -327,11 +326,11 @@ class Sharing(Reports):
         self.cluster.start(member)
         self.cluster.wait_until_ready()
 
-        (obstacle,) = self.obstacles(kept)
+        (obstacle,) = self.obstacles(kept, "--margin", 0)
 
         self.assertIn(f"{gone.name} was converted with these shards", obstacle["what"])
         self.assertNotIn(self.sequence, self.cluster.cli("sequence", "list"))
-        forget = shlex.split(re.search("--forget .*", obstacle["hint"])[0])
+        forget = hinted_option(obstacle["hint"], "--forget")
         (planned,) = self.convert(kept, *forget, "--margin", 1_000_000)["sequences"]
         self.assertEqual(planned["cluster_change"], "recreate")
         self.cluster.postgres("discard", kept)

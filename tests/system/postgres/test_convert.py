@@ -173,7 +173,8 @@ class Refusals(Conversion):
         self.convert(shard)
         other = ListeningCluster(self, size=1)
 
-        self.assertIn("belongs to the cluster", other.convert(shard, code=CONFLICT))
+        self.assertIn("--url is wrong", other.convert(shard, code=CONFLICT))
+        self.assertIn("belongs to the cluster", other.convert(shard, "--margin", 0, code=CONFLICT))
         self.assertIn("belongs to the cluster", other.postgres("check", shard, code=CHECK_FAILED))
 
         self.check(shard)
@@ -205,7 +206,7 @@ class Refusals(Conversion):
                 self.assert_refused(*shards, words="which the switch drops")
 
         shards[1].run(function.format("nextval('old_photos_id_seq') /* not 'photos_id_seq' */", ""))
-        self.convert(*shards)
+        self.convert(*shards, "--skip", f"old_{self.sequence}")
         self.assert_shared(*(shard.insert() for shard in shards))
 
     def test_other_default_with_the_sequence_until_the_key_is_marked_as_local(self):

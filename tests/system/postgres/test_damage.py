@@ -230,6 +230,8 @@ class Trials(Shards):
     def repair(self):
         for _ in range(REPAIR_ROUNDS):
             code, problems, output = self.attempt("convert", "--yes")
+            if "--margin 0" in output:
+                code, problems, output = self.attempt("convert", "--yes", "--margin", 0)
             if code == 0:
                 code, problems, output = self.attempt("check")
             if code == 0 or not self.follow_hints(problems):
@@ -389,8 +391,9 @@ class HarmlessEvents(Shards):
 
         self.assert_healthy()
 
-    def test_check_passes_after_dumps_are_restored_on_another_server(self):
+    def test_dumps_on_another_server_work_and_pass_check_once_the_originals_are_forgotten(self):
         dumps = [self.dump(shard) for shard in self.shards]
+        forget = [f"--forget={shard}" for shard in self.shards]
         self.server = Postgres(self)
         self.server.run("CREATE ROLE app LOGIN")
         self.shards = [Database(self, "SELECT") for _ in dumps]
@@ -398,6 +401,9 @@ class HarmlessEvents(Shards):
         for shard, dump in zip(self.shards, dumps, strict=True):
             run(programs() / "pg_restore", "--exit-on-error", "--dbname", str(shard), dump)
 
+        self.assert_inserts_get_distinct_ids()
+        self.assertEqual(self.check(*self.shards, code=CHECK_FAILED).count("is not listed"), 1)
+        self.convert(*self.shards, *forget)
         self.assert_healthy()
 
     def test_check_passes_after_the_current_scripts_run_again(self):

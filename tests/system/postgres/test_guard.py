@@ -419,7 +419,7 @@ class Copies(Databases):
 
     def test_new_shard_with_the_stand_in_fails_check_until_it_is_converted(self):
         new = self.create()
-        shards = [self.address("shard"), self.address(new)]
+        shards = [self.address(self.create_shard()), self.address(new)]
         app = self.connect(new)
         app.execute(f"{STAND_IN}; {DECLARED_TABLE}")
         self.assertEqual(app.execute(INSERT, prepare=True).fetchone(), (1,))

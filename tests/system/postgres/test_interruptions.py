@@ -25,11 +25,13 @@ MAX_AGE = ("--max-age", "1s")
 class Interruptible(Conversion):
     def convert_until(self, shards, commits, *options):
         """Runs the command through a proxy that kills it before one more commit. Returns whether it has finished."""
-        directory = self.directory()
-        addresses = [str(shard).replace(self.server.host, str(directory)) for shard in shards]
+        # A native range belongs to an address, so the proxy takes the place of the server's socket.
+        address, hidden = self.server.home / SOCKET, self.server.home / "hidden"
         with ExitStack() as stack:
-            listener = stack.enter_context(socket.create_server(str(directory / SOCKET), family=socket.AF_UNIX))
-            command = self.cluster.postgres_command("convert", *addresses, *options, "--yes", "--json")
+            address.rename(hidden)
+            stack.callback(hidden.replace, address)
+            listener = stack.enter_context(socket.create_server(str(address), family=socket.AF_UNIX))
+            command = self.cluster.postgres_command("convert", *shards, *options, "--yes", "--json")
             process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
             stack.callback(process.kill)
             peers = {}
@@ -38,7 +40,7 @@ class Interruptible(Conversion):
                     if ready is listener:
                         client = stack.enter_context(listener.accept()[0])
                         server = stack.enter_context(socket.socket(socket.AF_UNIX))
-                        server.connect(f"{self.server.host}/{SOCKET}")
+                        server.connect(str(hidden))
                         peers.update({client: server, server: client})
                         continue
                     with suppress(ConnectionError):

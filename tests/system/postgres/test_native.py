@@ -3,7 +3,7 @@
 import re
 
 from buffers import restart_nodes
-from conversion import CHECK_FAILED, CONFLICT, MARGIN, Conversion, Database
+from conversion import CHECK_FAILED, CONFLICT, MARGIN, Conversion, Database, hinted_option
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import block
@@ -98,7 +98,8 @@ class Ranges(Native):
             CREATE SEQUENCE photos_any; CREATE SEQUENCE photos_invoices; CREATE TABLE photos_c (id integer PRIMARY KEY);
             INSERT INTO photos_b VALUES (5000000)"""
         shards = [self.shard(schema), self.shard(schema)]
-        self.convert(*shards)
+        self.assertEqual(self.cluster.convert(*shards, code=CONFLICT).count("counts locally"), 3)
+        self.convert(*shards, "--table", self.table)
         self.assertEqual(shards[0].value("SELECT nextval('photos_any')"), 1)
 
         self.convert_natively(*shards, "--table", f"{self.table}_any")
@@ -221,11 +222,11 @@ class Ranges(Native):
         schema = """CREATE SEQUENCE photos_n; CREATE TABLE invoices (id integer DEFAULT nextval('photos_n')::integer);
             CREATE SEQUENCE photos_b_id_seq; CREATE TABLE photos_b (tenant integer, id integer, PRIMARY KEY (tenant, id))"""
         shards = [self.shard(schema), self.shard(schema)]
-        self.convert_natively(*shards)
+        refusal = self.cluster.convert(*shards, "--native", code=CONFLICT)
+        self.convert_natively(*shards, *hinted_option(refusal, "--skip"))
         self.assertEqual(shards[0].insert("invoices"), 1)
-        hint = re.search(r"with (--table \S+);", self.check(*shards, code=CHECK_FAILED))[1]
 
-        self.convert_natively(*shards, *hint.split())
+        self.convert_natively(*shards, *hinted_option(refusal, "--table"))
 
         self.check(*shards)
         self.assert_shared(*(shard.insert("invoices") for shard in shards))
@@ -390,7 +391,7 @@ class Defects(Native):
         self.assertIn("which this cluster lacks", self.check(*self.shards, code=CHECK_FAILED))
         ranges = [shard.value(BOUNDS) for shard in self.shards]
 
-        self.convert(*self.shards, self.shard())
+        self.convert(*self.shards, self.shard(), "--margin", 0)
 
         self.assertEqual([shard.value(BOUNDS) for shard in self.shards], ranges)
         self.assertGreater(self.cluster.mark(self.sequence), max(last for _, last in ranges) + 9_000)
@@ -404,9 +405,12 @@ class Defects(Native):
             shard.run("ALTER TABLE photos RENAME TO images; ALTER SEQUENCE photos_id_seq RENAME TO images_id_seq")
         replica = Postgres(self, primary=self.server)
         replica.run("SELECT pg_promote()")
+        promoted = [replica.address(database=shard.name) for shard in self.shards]
 
-        self.check(*(replica.address(database=shard.name) for shard in self.shards))
-        self.assertEqual([each["action"] for each in self.convert(*self.shards)["sequences"]], ["none"])
+        self.check(*self.shards)
+        for arguments in self.shards, [*promoted, "--forget", first, "--forget", second]:
+            self.assertEqual([each["action"] for each in self.convert(*arguments)["sequences"]], ["none"])
+        self.check(*promoted)
 
         self.assertEqual([shard.value(BOUNDS.replace("photos", "images")) for shard in self.shards], ranges)
 

@@ -3,10 +3,9 @@
 import json
 import os
 import re
-import shlex
 from unittest import mock
 
-from conversion import CHECK_FAILED, CONFLICT, Database
+from conversion import CHECK_FAILED, CONFLICT, Database, hinted_option
 from nodes import wait_until
 from pages import span
 from postgres import Postgres, programs, unprivileged
@@ -54,17 +53,22 @@ class Event(Native):
         self.assertNotIn(OTHER_ADDRESS, self.check(address))
         self.assertGreater(min(self.insert_on(server, database)), max(self.ids) + 10**11)
 
-    def assert_only_renewal_helps(self, server, event):
-        """Checks that the manual admits that `check` passes after the event, and that --renew gives new ids."""
+    def assert_only_renewal_helps(self, server, event, verdict="Passes"):
+        """Checks that the manual has the verdict of `check` after the event, and that --renew gives new ids."""
         address = self.address_on(server)
-        output = self.check(address)
-        self.assertRegex(RUNBOOKS, rf"\n\| [^|]*{event}[^|]* \| (Passes|Can pass|Warns) \| [^|]*--renew")
+        self.assertRegex(RUNBOOKS, rf"\n\| [^|]*{event}[^|]* \| {verdict} \| [^|]*--renew")
+        if verdict == "Passes":
+            self.check(address)
+        else:
+            mark = self.cluster.mark(self.sequence)
+            self.assertIn(OTHER_ADDRESS, self.check(address, code=CHECK_FAILED))
+            self.assertIn(OTHER_ADDRESS, self.cluster.convert(address, code=CONFLICT))
+            self.assertEqual(self.cluster.mark(self.sequence), mark)
 
         self.convert(address, "--renew")
 
         self.assertNotIn("warning", self.check(address))
         self.assert_shared(*self.ids, *self.insert_on(server))
-        return output
 
 
 class Events(Event):
@@ -82,7 +86,7 @@ class Events(Event):
         self.original.name = "renamed"
 
         # The name of the database is a part of its address.
-        forget = shlex.split(re.search(r"--forget '.*'", self.check(self.original))[0])
+        forget = hinted_option(self.cluster.convert(self.original, code=CONFLICT), "--forget")
         self.convert(self.original, *forget)
 
         self.assertNotIn("warning", self.check(self.original))
@@ -96,12 +100,28 @@ class Events(Event):
         wait_until(lambda: not replica.run("SELECT 1 FROM pg_stat_wal_receiver"))
         self.ids += self.insert_on(self.server)
         replica.run("SELECT pg_promote()")
-        mark = self.cluster.mark(self.sequence)
 
-        self.assertIn(self.server.host, self.cluster.convert(self.address_on(replica)))
-        self.assertEqual(self.cluster.mark(self.sequence), mark)
+        self.assert_only_renewal_helps(replica, "failover", "Fails")
 
-        self.assertIn(OTHER_ADDRESS, self.assert_only_renewal_helps(replica, "failover"))
+    def test_clone_and_its_original_get_new_ranges_if_both_are_listed(self):
+        clone = Postgres(self, primary=self.server)
+        clone.run("SELECT pg_promote()")
+        self.assertIn("list it too", self.cluster.convert(self.address_on(clone), code=CONFLICT))
+
+        self.convert(self.address_on(clone), self.original)
+
+        self.check(self.original, self.address_on(clone))
+        self.assert_shared(*self.ids, *self.insert_on(self.server), *self.insert_on(clone))
+
+    def test_clone_of_a_shard_with_a_buffer_needs_no_option(self):
+        self.convert(self.original, "--reserve=15m")
+        clone = Postgres(self, primary=self.server)
+        clone.run("SELECT pg_promote()")
+
+        self.convert(self.address_on(clone))
+
+        self.check(self.address_on(clone))
+        self.assert_shared(*self.ids, *self.insert_on(self.server), *self.insert_on(clone))
 
     def test_hint_after_a_lossy_failover_renews_only_that_shard(self):
         other_server = Postgres(self)
@@ -114,7 +134,7 @@ class Events(Event):
         self.ids += self.insert_on(self.server)
         promoted = self.address_on(replica)
         hint = "asynchronous failover, run `convert` with --renew on only this shard, and then without it on all shards"
-        self.assertIn(hint, self.check(promoted, other))
+        self.assertIn(hint, self.check(promoted, other, code=CHECK_FAILED))
 
         self.assertNotIn("list it", self.cluster.convert(promoted, "--renew"))
         self.convert(promoted, other)
@@ -136,7 +156,7 @@ class Events(Event):
             wait_until(lambda: not subscriber.execute(f"TABLE {self.table}").fetchall())
             subscriber.execute("DROP SUBSCRIPTION move")
 
-        self.assert_only_renewal_helps(new, "logical replication")
+        self.assert_only_renewal_helps(new, "logical replication", "Fails at another address")
 
     def test_disk_copy_at_another_address_and_in_place(self):
         clone = Postgres(self, primary=self.server)
@@ -145,7 +165,7 @@ class Events(Event):
         clone.start()
         self.ids += self.insert_on(self.server)
 
-        self.assertIn(OTHER_ADDRESS, self.assert_only_renewal_helps(clone, "clone"))
+        self.assert_only_renewal_helps(clone, "clone", "Fails")
 
         clone.stop()
         run("cp", "-a", clone.home / "data", clone.home / "snapshot")

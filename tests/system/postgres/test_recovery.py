@@ -9,7 +9,7 @@ import subprocess
 
 import psycopg
 from buffers import IdCase, Load, insert, start_server
-from conversion import CHECK_FAILED, CONFLICT
+from conversion import CHECK_FAILED, CONFLICT, hinted_option
 from nodes import PATIENCE, PROGRAM, cli, wait_until
 from orm_support import class_scope
 from pages import block, commands
@@ -86,10 +86,11 @@ class Recovery(IdCase):
         self.lose_disks()
         self.start_nodes()
 
-    def recover(self, *options, code=0):
-        """Runs the command of the runbook, and returns its standard output and error."""
+    def recover(self, *options, margin=0, code=0):
+        """Runs the command of the runbook with this margin or without one, and returns its standard output and error."""
         ((command, _),) = commands(block(RUNBOOKS, "Recovery", "console"))
-        program, *arguments = shlex.split(command)
+        self.assertIn(" --margin 0", command)
+        program, *arguments = shlex.split(command.replace("--margin 0", "" if margin is None else f"--margin {margin}"))
         self.assertEqual(program, "highwater")
         variables = {
             "PATH": os.environ["PATH"],
@@ -242,21 +243,19 @@ class NewCluster(Recovery):
         self.replace_cluster()
         return mark
 
-    def test_preview_warns_about_the_old_cluster_and_about_workers_whose_ids_a_margin_covers(self):
+    def test_preview_warns_about_the_old_cluster_and_a_margin_covers_the_ids_of_workers(self):
         mark = self.lose_lease_of_worker()
-        preview = self.recover("--dry-run")
-        self.assertIn("make sure that the old cluster stays stopped", preview)
-        self.assertIn("not the ids that workers have leased", preview)
+        self.assertIn("make sure that the old cluster stays stopped", self.recover("--dry-run"))
 
-        self.recover("--margin", "1000")
+        self.recover(margin=1000)
 
         self.assertEqual(min(self.lease_again()), mark + 1)
 
     def test_margin_of_a_second_run_is_applied_or_reported(self):
         mark = self.lose_lease_of_worker()
-        self.assertIn("add a --margin", self.recover())
+        self.recover()
 
-        output = self.recover("--margin", "1000")
+        output = self.recover(margin=1000)
 
         self.assertTrue("--margin" in output or min(self.lease_again()) > mark, output)
 
@@ -266,7 +265,7 @@ class NewCluster(Recovery):
         marks = {name: self.cluster.mark(name) for name in ("albums_id_seq", SEQUENCE)}
         token = "SELECT umoptions FROM pg_user_mappings"
         self.replace_cluster()
-        command = self.cluster.postgres_command("convert", *self.shards, "--yes")
+        command = self.cluster.postgres_command("convert", *self.shards, "--margin", 0, "--yes")
         with self.server.connect(database="shard1") as first, self.server.connect(database="shard2") as second:
             tokens = [value(first, token), value(second, token)]
             # The command waits for this transaction just after it has replaced the token of the second shard.
@@ -306,10 +305,10 @@ class Refusals(Recovery):
         ids = self.lease_again()
         self.replace_cluster()
         del self.shards[1]
-        hint = re.search("--forget '.*'", self.cluster.convert(*self.shards, code=CONFLICT))[0]
+        forget = hinted_option(self.cluster.convert(*self.shards, code=CONFLICT), "--forget")
 
-        self.assertIn("add --margin", self.cluster.convert(*self.shards, *shlex.split(hint), code=CONFLICT))
-        self.cluster.convert(*self.shards, *shlex.split(hint), "--margin", 1_000_000)
+        self.assertIn("add --margin", self.cluster.convert(*self.shards, *forget, "--margin", 0, code=CONFLICT))
+        self.cluster.convert(*self.shards, *forget, "--margin", 1_000_000)
 
         self.assertGreater(min(self.lease_again(["shard1"])), max(ids))
         self.assertNotIn("shard2", self.check())
@@ -323,7 +322,7 @@ class Refusals(Recovery):
         self.server.run("ALTER DATABASE backup RENAME TO shard2")
 
         self.assertIn("add --margin", self.recover(code=CONFLICT))
-        self.recover("--margin", "1000000")
+        self.recover(margin=1_000_000)
 
         self.assert_continues_above(max(ids))
 
@@ -410,7 +409,7 @@ class Refusals(Recovery):
         self.assert_continues_above(max(ids))
 
 
-class RestoredCluster(Recovery):
+class Restore(Recovery):
     def back_up(self):
         self.backup = self.directory() / "old.backup"
         self.cluster.cli("backup", self.backup)
@@ -422,6 +421,91 @@ class RestoredCluster(Recovery):
         cli("restore", self.backup, *node, "--floor", f"{SEQUENCE}={floor}", "--old-cluster-is-stopped")
         self.start_nodes()
 
+
+class StatedMargin(Restore):
+    def assert_needs_margin(self):
+        marks = self.cluster.cli("sequence", "list")
+
+        output = self.recover(margin=None, code=CONFLICT)
+
+        self.assertIn("--url is wrong", output)
+        self.assertIn("or --margin 0 if", output)
+        self.assertEqual(self.cluster.cli("sequence", "list"), marks)
+
+    def test_restore_that_skipped_enough_needs_none(self):
+        ids = self.convert()
+        self.back_up()
+        self.restore(floor=50_000_000)
+
+        self.recover(margin=None)
+
+        self.assert_continues_above(max(ids))
+
+    def test_loaded_rows_need_none(self):
+        self.sql("CREATE TABLE albums (id serial PRIMARY KEY)")
+        self.convert()
+        self.cluster.convert(*self.shards, "--table", "albums", "--native")
+        self.sql("CREATE TABLE tags (id bigint DEFAULT highwater.next_id('tags'))")
+        for table in "photos", "albums", "tags":
+            self.sql(f"INSERT INTO {table} VALUES (100000000)", ["shard1"])
+
+        self.recover(margin=None)
+
+        self.assert_continues_above(100_000_000)
+        self.assertGreaterEqual(min(map(self.cluster.mark, ["albums_id_seq", "tags"])), 100_000_000)
+
+    def test_new_cluster_needs_one_that_then_covers_a_worker(self):
+        self.convert()
+        _, last = map(int, self.cluster.cli("lease", SEQUENCE, 1_000).split())
+        self.replace_cluster()
+        self.assert_needs_margin()
+
+        self.recover(margin=1_000)
+
+        self.assert_continues_above(last)
+
+    def test_restore_that_skipped_too_little_needs_one(self):
+        self.convert()
+        self.back_up()
+        floor = self.cluster.mark(SEQUENCE)
+        ids = self.lease_again()
+        self.restore(floor)
+        self.assert_needs_margin()
+
+        self.recover(margin=0)
+
+        self.assert_continues_above(max(ids))
+
+    def test_stored_id_of_a_worker_above_a_restored_mark_needs_one(self):
+        self.convert()
+        self.back_up()
+        floor = self.cluster.mark(SEQUENCE)
+        self.sql(f"INSERT INTO photos VALUES ({self.cluster.cli('next', SEQUENCE)})", ["shard1"])
+        self.restore(floor)
+
+        self.assert_needs_margin()
+
+    def test_native_shards_change_no_unrelated_cluster(self):
+        self.sql("CREATE TABLE photos (id serial PRIMARY KEY)")
+        self.cluster.convert(*self.shards, "--native")
+        own, self.cluster = self.cluster, ListeningCluster(self, size=1)
+
+        self.assert_needs_margin()
+
+        self.cluster = own
+        self.check()
+
+    def test_zero_leaves_a_new_table_its_default_margin(self):
+        self.convert()
+        self.sql("CREATE TABLE albums (id serial)")
+        self.replace_cluster()
+
+        planned = json.loads(self.recover("--json", margin=0))["sequences"]
+
+        self.assertGreater(planned[0]["first_id"], 1_000_000)
+
+
+class RestoredCluster(Restore):
     def assert_convert_repairs_low_floor(self, ids, problem):
         ids += self.lease_again()
         mark = self.cluster.mark(SEQUENCE)
@@ -477,7 +561,7 @@ class RestoredCluster(Recovery):
         # A pending restore would add its own advance.
         self.cluster.cli("cluster", "finish-restore")
 
-        self.recover("--margin", "100000")
+        self.recover(margin=100_000)
 
         self.assertEqual({(id - floor) // 100_000 for id in self.insert()}, {1})
 
@@ -486,7 +570,7 @@ class RestoredCluster(Recovery):
         self.back_up()
         self.restore(floor=50_000_000)
 
-        self.recover("--margin", "1000000")
+        self.recover(margin=1_000_000)
 
         self.assertLess(max(self.insert()), 51_000_000)
 
@@ -508,7 +592,7 @@ class RestoredCluster(Recovery):
         mark = self.cluster.mark(SEQUENCE)
         self.replace_cluster()
 
-        self.cluster.convert(self.shards[0], "--forget", self.shards[1])
+        self.cluster.convert(self.shards[0], "--forget", self.shards[1], "--margin", 0)
 
         self.assertEqual(self.cluster.mark(SEQUENCE), mark)
 

@@ -83,6 +83,21 @@ class Database:
                 edit(record, admin)
                 admin.execute("$record$".join([start, json.dumps(record), end]))
 
+    def record_addresses(self, peer):
+        """Replaces the recorded addresses of a restored native shard and of its only peer with their present ones."""
+
+        def edit(record, _):
+            peers = record.get("shard", {}).get("peers", {})
+            peers.update(dict.fromkeys(peers, peer.recorded_address()))
+            for local in native_sequences(record):
+                if "address" in local["range"]:
+                    local["range"]["address"] = self.recorded_address()
+
+        self.edit_records(edit)
+
+    def recorded_address(self):
+        return f"{self.server.host}:5432/{self.name}"
+
 
 def native_sequences(record):
     return record.get("sequence", {}).get("locals", [])
@@ -389,11 +404,11 @@ class ReleasedShards(IdCase):
         self.assert_counts_locally(copy)
         self.call("postgres", "check", copy, code=CHECK_FAILED)
         local_ids = copy.run("SELECT id FROM photos")
-        shard = self.clone_shard(self.originals[0])
+        shard, other = self.clone_shards()
 
-        self.convert(shard, copy)
+        self.convert(shard, other, copy)
 
-        self.call("postgres", "check", shard, copy)
+        self.call("postgres", "check", shard, other, copy)
         ids = shard.insert("photos", 30) + copy.insert("photos", 30)
         self.assert_distinct(ids + local_ids)
         self.assertLessEqual(max(ids), self.marks()["photos_id_seq"])
@@ -423,8 +438,9 @@ class RecordedShards(ReleasedShards):
 
     def restore_native_shards(self):
         shards = [self.restore(dump) for dump in NATIVE_DUMPS]
-        for shard in shards:
+        for shard, other in zip(shards, reversed(shards)):
             shard.edit_records(adopt_ranges)
+            shard.record_addresses(other)
         return shards
 
     def replace_node(self, data_dir):
@@ -477,7 +493,8 @@ class RecordedShards(ReleasedShards):
         ]
         for shard, damage in zip(shards, damages):
             shard.run(damage, "postgres")
-            self.call("postgres", "check", shard, code=CHECK_FAILED)
+            problems = self.call("postgres", "check", *shards, code=CHECK_FAILED)["problems"]
+            self.assertTrue(any(shard.recorded_address() in each["shards"] for each in problems), problems)
 
         self.convert(*shards)
 
@@ -485,14 +502,14 @@ class RecordedShards(ReleasedShards):
         self.assertGreater(shards[0].insert("albums")[0], self.released_marks["shared:albums"])
 
     def test_check_warns_after_the_current_script_and_compares_the_other_routines(self):
-        shard = self.clone_shard(self.originals[0])
-        self.run_script(shard)
+        shards = self.clone_shards()
+        self.run_script(*shards)
 
-        warnings = self.call("postgres", "check", shard)["warnings"]
+        warnings = self.call("postgres", "check", *shards)["warnings"]
 
         self.assertIn("the check cannot compare everything", str(warnings))
-        shard.run("ALTER FUNCTION highwater.set_floors STRICT", "postgres")
-        self.call("postgres", "check", shard, code=CHECK_FAILED)
+        shards[0].run("ALTER FUNCTION highwater.set_floors STRICT", "postgres")
+        self.call("postgres", "check", *shards, code=CHECK_FAILED)
 
     def test_records_give_buffered_keys_their_sequences_back(self):
         shards = self.clone_shards()
@@ -516,8 +533,9 @@ class RecordedShards(ReleasedShards):
         self.replace_node("new-node")
 
         for shards in (buffered, native):
-            self.call("postgres", "convert", shards[0], "--yes", code=CONFLICT)
-            plan = self.call("postgres", "convert", *shards, "--yes")
+            self.call("postgres", "convert", shards[0], "--margin", 0, "--yes", code=CONFLICT)
+            self.call("postgres", "convert", *shards, "--yes", code=CONFLICT)
+            plan = self.call("postgres", "convert", *shards, "--margin", 0, "--yes")
             self.assertEqual({each["cluster_change"] for each in plan["sequences"]}, {"recreate"})
             self.call("postgres", "check", *shards)
 
@@ -560,7 +578,7 @@ class RecordedShards(ReleasedShards):
         shards = self.restore_native_shards()
         bounds = [self.bounds(shard) for shard in shards]
         copy = self.restore(NATIVE_DUMPS[0])
-        self.call("postgres", "check", copy, code=CHECK_FAILED)
+        self.assertIn("has the range of another database", str(self.call("postgres", "check", copy, code=CHECK_FAILED)))
 
         self.convert(*shards, copy)
 
@@ -604,22 +622,26 @@ class AddressedShards(RecordedShards):
         shard.edit_records(adopt_ranges)
         moved = f"has the ranges of {POSTGRES_HOST}:5432/native1"
 
-        at_recorded_address = self.call("postgres", "check", f"postgresql://postgres@{POSTGRES_HOST}/native1")
-        at_socket = self.call("postgres", "check", shard)
+        at_recorded_address = self.call(
+            "postgres", "check", f"postgresql://postgres@{POSTGRES_HOST}/native1", code=CHECK_FAILED
+        )
+        at_socket = self.call("postgres", "check", shard, code=CHECK_FAILED)
 
-        self.assertNotIn("has the ranges of", str(at_recorded_address["warnings"]))
-        self.assertIn(moved, str(at_socket["warnings"]))
+        self.assertRegex(
+            " ".join(each["what"] for each in at_recorded_address["problems"]), r"^\S+/native2 .* is not listed$"
+        )
+        self.assertIn(moved, str(at_socket["problems"]))
 
         bounds = self.bounds(shard)
-        self.convert(shard, "--forget", f"postgresql://{POSTGRES_HOST}/native1")
-        self.assertNotIn(moved, str(self.call("postgres", "check", shard)["warnings"]))
+        self.convert(shard, *(f"--forget=postgresql://{POSTGRES_HOST}/native{number}" for number in (1, 2)))
+        self.call("postgres", "check", shard)
         self.assertEqual(self.bounds(shard), bounds)
 
     def test_recorded_marks_cover_the_ranges_of_a_shard_that_is_gone(self):
         kept, gone = self.restore_native_shards()
         self.lose_cluster()
 
-        self.convert(kept, "--forget", f"{POSTGRES_HOST}:5432/native2")
+        self.convert(kept, "--forget", gone, "--margin", 0)
 
         marks = self.marks()
         for table, (sequence, _) in NATIVE_KEYS.items():
@@ -632,7 +654,7 @@ class AddressedShards(RecordedShards):
         shards[0].edit_records(lambda record, _: record.get("shard", {}).update(location="1/1"))
         self.lose_cluster()
 
-        self.call("postgres", "convert", *shards, "--yes", code=CONFLICT)
+        self.call("postgres", "convert", *shards, "--margin", 0, "--yes", code=CONFLICT)
 
         self.convert(*shards, "--margin", 1_000)
 

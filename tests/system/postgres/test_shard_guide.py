@@ -160,8 +160,8 @@ class Recipes(Pages):
 
         self.assert_shared(self.sql(INSERT))
 
-    def test_prompt_warns_that_a_child_row_can_lose_its_parent(self):
-        self.assertIn("pg_get_serial_sequence will return null", self.shell(FIRST_CONVERT).screen)
+    def test_preview_notes_that_a_child_row_can_lose_its_parent(self):
+        self.assertEqual(self.shell(FIRST_CONVERT).screen.count("pg_get_serial_sequence will return null"), 1)
 
         parent = span(GUIDE, "currval(pg_get").replace("…", "'photos', 'id'")
         self.assertEqual(self.sql(f"SELECT {parent}"), [None, None])
@@ -304,7 +304,8 @@ class Recipes(Pages):
         self.node.kill()
         self.node = Node(self)
 
-        self.shell(f"unset HIGHWATER_CA_CERT; {commands(block(RUNBOOKS, 'Uninstall', 'console'))[0][0]}")
+        ((uninstall, _),) = commands(block(RUNBOOKS, "Uninstall", "console"))
+        self.shell(f"unset HIGHWATER_CA_CERT; {uninstall.replace('--native', '--native --margin 0')}")
 
         self.assert_shared(self.sql(INSERT), above=max(ids))
 
