@@ -28,8 +28,6 @@ mod import;
 mod marks;
 #[cfg(feature = "cli")]
 mod postgres;
-#[cfg(feature = "cli")]
-mod shell;
 pub mod wire;
 
 pub use highwater_common::secrets::{SecretError, TokenSecret, TokenSecretError};

@@ -16,7 +16,6 @@ use serde_json::json;
 
 use super::diagnostic::{Diagnostic, one_line};
 use super::error::CliError;
-pub(super) use crate::shell::quote;
 
 /// Whether the cursor may be at the end of a progress line.
 static HAS_PROGRESS: AtomicBool = AtomicBool::new(false);

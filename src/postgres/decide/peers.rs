@@ -4,11 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use highwater_common::shell;
+
 use crate::postgres::decide::rules::{CONVERT_HINT, STAGING};
 use crate::postgres::error::Finding;
 use crate::postgres::state::database::{Database, ShardId};
 use crate::postgres::state::survey::Survey;
-use crate::shell;
 
 /// The listed shards, and the shards that they have recorded.
 #[derive(Debug)]

@@ -4,6 +4,7 @@
 //! The rules are those of "Check" in docs/reference/shards.md.
 
 use highwater_client::Client;
+use highwater_common::shell;
 use highwater_common::wire::ProblemCode;
 
 use crate::import::existing;
@@ -23,7 +24,6 @@ use crate::postgres::state::installation::release_numbers;
 use crate::postgres::state::keys::{Key, LocalSequence, Source};
 use crate::postgres::state::record::SequenceRecord;
 use crate::postgres::state::survey::Survey;
-use crate::shell;
 
 /// The number of damaged objects that a finding names.
 const NAMED_OBJECTS: usize = 3;

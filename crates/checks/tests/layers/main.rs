@@ -116,18 +116,17 @@ server::sql            | ::highwater_server::sql            |
 server                 | ::highwater_server                 |
 agent                  | agent                              | server::cross_site server::agent_requests
 bench                  | bench                              | history
-shell                  | shell                              |
 marks                  | marks                              | server::sql
 import                 | import                             | marks
 postgres::base         | postgres::connection postgres::error postgres::sql |
-postgres::state        | postgres::state                    | shell postgres::base
-postgres::decide       | postgres::decide                   | shell import postgres::base postgres::state
+postgres::state        | postgres::state                    | postgres::base
+postgres::decide       | postgres::decide                   | import postgres::base postgres::state
 postgres::shard        | postgres::shard                    | postgres::base postgres::state postgres::decide
 postgres::read         | postgres::read                     | import postgres::base postgres::state postgres::decide postgres::shard
-postgres::plan         | postgres::plan                     | shell import postgres::base postgres::state postgres::decide postgres::shard postgres::read
+postgres::plan         | postgres::plan                     | import postgres::base postgres::state postgres::decide postgres::shard postgres::read
 postgres::apply        | postgres::apply                    | import postgres::base postgres::state postgres::decide postgres::shard postgres::read postgres::plan
 postgres               | postgres                           | postgres::base postgres::state postgres::decide postgres::shard postgres::read postgres::plan
-cli                    | cli                                | history harness server agent bench shell marks import postgres
+cli                    | cli                                | history harness server agent bench marks import postgres
 public_api             | chaos client fuzzing history wire  | history harness server marks
 ";
 
