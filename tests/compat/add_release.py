@@ -3,7 +3,7 @@
     python3 tests/compat/add_release.py BINARY clients
 
 It needs root and PostgreSQL. The binary must be that of the release, and the clients must be in its source tree. Each
-line of interface.txt starts with the first release that listed it. No line is ever changed or removed.
+line of interface.txt starts with the first release that listed it. A line changes only with a break in the changelog.
 """
 
 from __future__ import annotations

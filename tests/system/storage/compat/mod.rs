@@ -458,13 +458,6 @@ async fn column_default_of_converted_databases_survives_an_upgrade() {
     assert_passes("test_released_shards").await;
 }
 
-/// The lines of `interface.txt` that a release has broken on purpose. The changelog has their
-/// upgrade steps.
-const CHANGED_FACTS: [&str; 2] = [
-    "cli highwater config: --require-init default false",
-    "cli highwater serve: --require-init default false",
-];
-
 #[test]
 fn interface_still_has_every_name_and_code() {
     let output = Command::new("python3")
@@ -482,19 +475,12 @@ fn interface_still_has_every_name_and_code() {
     let is_kept = |line: &str| {
         let relaxed = (line.split_once(" requires "))
             .map(|(command, _)| format!("{command} requires 0 arguments and the flags []"));
-        // A restore with a low estimate needs `--yes`. The changelog has the upgrade step.
-        let confirmed = line.replace(
-            "--old-cluster-is-stopped:",
-            "--old-cluster-is-stopped --yes:",
-        );
-        current.contains(&*confirmed)
-            || current.contains(line)
-            || relaxed.is_some_and(|relaxed| current.contains(&*relaxed))
+        current.contains(line) || relaxed.is_some_and(|relaxed| current.contains(&*relaxed))
     };
     let released = fs::read_to_string(format!("{ROOT}/tests/compat/interface.txt")).unwrap();
     let missing = released.lines().filter(|line| {
         let (_release, fact) = line.split_once(' ').unwrap();
-        !is_kept(fact) && !CHANGED_FACTS.contains(&fact)
+        !is_kept(fact)
     });
     let missing = missing.collect::<Vec<_>>().join("\n");
     assert!(missing.is_empty(), "missing from the interface:\n{missing}");
