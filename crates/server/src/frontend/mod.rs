@@ -8,7 +8,8 @@
 //! Every front end must do the following, most of which `session` does for its users:
 //! - Count its connections against the node's shared `net::connections::Connections`.
 //! - Call `ServiceHandle::authenticate` for every request, with the connection's `ConnectionSlot`.
-//! - Call `ServiceHandle::record_refusal` once for every error that it sends.
+//! - Call `ServiceHandle::record_refusal` once for every error that it sends, and also
+//!   `ServiceHandle::record_lease_error` if the request was a lease.
 //! - Call `service::bulk::turn` before work whose size the client chooses.
 //! - Keep "not applied" distinct from "unknown outcome" in its errors (I5).
 

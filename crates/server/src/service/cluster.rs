@@ -12,7 +12,7 @@ use crate::batcher::SubmitError;
 use crate::consensus::{MemberChange, MemberChangeOutcome, Stall};
 use crate::store::{Backup, DiskState};
 use crate::table::{Command, FeatureLevel, NodeInfo, Outcome, RestoreSteps, Table};
-use crate::telemetry::metrics::Load;
+use crate::telemetry::metrics::ClusterLoad;
 use crate::types::{NodeId, OtherSentinel};
 
 /// The reason why a node should not receive requests.
@@ -124,7 +124,7 @@ impl ServiceHandle {
     pub(crate) fn load_history(
         &self,
         caller: &Caller,
-    ) -> Result<Vec<(Duration, Load)>, ServiceError> {
+    ) -> Result<Vec<(Duration, ClusterLoad)>, ServiceError> {
         caller.check(Permission::Read)?;
         Ok(self.running()?.consensus.monitor.history.samples())
     }

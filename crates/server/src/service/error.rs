@@ -82,6 +82,12 @@ pub(crate) enum ServiceError {
     OlderNode(#[from] UnsupportedLevel),
     #[error("{UNAUTHENTICATED}")]
     Unauthenticated,
+    /// The token is not in this node's table, which may lack a recent one.
+    #[error(
+        "this node cannot verify the token: the token is unknown here, and the node has no contact \
+         with a quorum"
+    )]
+    UnverifiedToken,
     #[error("token {token} does not have the required scope {scope}")]
     Denied { token: String, scope: String },
     #[error(transparent)]
@@ -192,6 +198,11 @@ impl ServiceError {
             Self::Level(error) => level_kind(error),
             Self::OlderNode(_) => kind(ProblemCode::OlderNode, hint::MATCH_VERSION),
             Self::Unauthenticated => kind(ProblemCode::Unauthenticated, hint::USE_CURRENT_TOKEN),
+            Self::UnverifiedToken => kind(
+                ProblemCode::NoLeader,
+                "check the token, or use the one in the node's --admin-token-file, which needs no \
+                 quorum",
+            ),
             Self::Denied { .. } => kind(ProblemCode::Denied, hint::USE_SCOPED_TOKEN),
             Self::Quota(QuotaError::Keys) => kind(ProblemCode::Quota, hint::USE_FEWER_KEYS),
             Self::Quota(QuotaError::Lease { .. }) => kind(ProblemCode::Quota, hint::FIT_QUOTA),

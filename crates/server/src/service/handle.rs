@@ -93,6 +93,11 @@ impl ServiceHandle {
         self.metrics.protocols.refused(protocol, code.name());
     }
 
+    /// Counts a rejected lease, in addition to [`Self::record_refusal`].
+    pub(crate) fn record_lease_error(&self) {
+        self.metrics.leases.failed_lease();
+    }
+
     /// Returns the service even during recovery, for status requests.
     pub(super) fn running(&self) -> Result<Arc<Service>, ServiceError> {
         let service = self.service.borrow().clone();

@@ -173,7 +173,8 @@ impl Exchange {
         // The state of a command is large, and an idle connection does not need it.
         let results = Box::pin(self.client.session.lease_each(&leases)).await;
         for result in results {
-            self.write(result.map(Reply::last_id).map_err(Error::from))?;
+            let result = result.map_err(|failure| Error::from(failure.of_lease()));
+            self.write(result.map(Reply::last_id))?;
         }
         self.connection.flush_if_full().await
     }

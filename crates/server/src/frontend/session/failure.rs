@@ -18,6 +18,8 @@ pub(crate) struct Failure {
     pub(crate) hint: &'static str,
     /// The name of the token that lacks a scope, for the audit log.
     pub(super) denied_token: Option<String>,
+    /// Whether the command was a lease, for the rate of lease errors.
+    pub(super) is_of_lease: bool,
 }
 
 impl Failure {
@@ -28,12 +30,21 @@ impl Failure {
             detail: detail.into(),
             hint,
             denied_token: None,
+            is_of_lease: false,
         }
     }
 
     pub(crate) fn unknown_sequence(name: &SequenceName) -> Self {
         let detail = format!("sequence \"{name}\" does not exist");
         Self::new(ProblemCode::UnknownSequence, detail, "check the name")
+    }
+
+    /// Marks the failure of a lease.
+    pub(crate) fn of_lease(self) -> Self {
+        Self {
+            is_of_lease: true,
+            ..self
+        }
     }
 
     /// Marks the failure of a command that has used values, which stay unused as a gap.

@@ -141,12 +141,18 @@ enum MergedLease {
 impl ClientSession {
     /// Leases one range.
     pub(crate) async fn lease(&self, lease: &Lease) -> Result<Range, Failure> {
-        self.request()?.lease(lease).await
+        let request = self.request().map_err(Failure::of_lease)?;
+        request.lease(lease).await.map_err(Failure::of_lease)
     }
 
     /// Leases one range of an existing time-based sequence. It never creates a sequence, because a
     /// counter's ids would be far below those that the client expects.
     pub(crate) async fn lease_time_based(&self, lease: &Lease) -> Result<Range, Failure> {
+        let leased = self.grant_time_based(lease).await;
+        leased.map_err(Failure::of_lease)
+    }
+
+    async fn grant_time_based(&self, lease: &Lease) -> Result<Range, Failure> {
         let request = self.request()?;
         let name = lease.sequence.own();
         // This node's table may lack a recent creation, so only a linearizable read may reject.
@@ -161,6 +167,10 @@ impl ClientSession {
 
     /// Leases up to 256 ranges atomically: all are granted, or none.
     pub(crate) async fn lease_all(&self, leases: &[Lease]) -> Result<Vec<Range>, Failure> {
+        self.grant_all(leases).await.map_err(Failure::of_lease)
+    }
+
+    async fn grant_all(&self, leases: &[Lease]) -> Result<Vec<Range>, Failure> {
         let request = self.request()?;
         for lease in leases {
             request.precheck(lease)?;

@@ -218,6 +218,9 @@ impl ClientSession {
     pub(crate) fn report(&self, failure: &Failure) {
         let Listener { protocol, .. } = *self.listener;
         self.listener.handle.record_refusal(failure.code, protocol);
+        if failure.is_of_lease {
+            self.listener.handle.record_lease_error();
+        }
         if self.listener.error_log.admit(failure.code) {
             let code = failure.code.name();
             let protocol = protocol.name();

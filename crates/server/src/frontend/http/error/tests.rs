@@ -75,6 +75,7 @@ fn service_errors() -> Vec<ServiceError> {
         ServiceError::Refused(Refusal::Retired).at(Some(3)),
         ServiceError::MixedAutoCreate.at(Some(1)),
         ServiceError::Starting,
+        ServiceError::UnverifiedToken,
         SubmitError::Overloaded.into(),
         SubmitError::ExpiredInQueue.into(),
         SubmitError::DiskFull.into(),
