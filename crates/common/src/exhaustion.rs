@@ -19,7 +19,7 @@ pub const HORIZON_SECONDS: u64 = 100 * 365 * DAY_SECONDS;
 /// The measurements that show how close a sequence is to exhaustion.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Outlook {
-    /// Whether no id is left.
+    /// Whether no id is left above the mark.
     pub is_exhausted: bool,
     /// The fraction of all ids that is used, from 0 to 1.
     pub used_ratio: f64,
@@ -92,6 +92,13 @@ impl Outlook {
         let estimate = self.exhausted_in_seconds.unwrap_or(HORIZON_SECONDS);
         estimate.min(HORIZON_SECONDS)
     }
+}
+
+/// Returns whether a cached sequence has no id above its mark. It may still grant ids, because only
+/// the leader knows how many of the reserved ones are free.
+#[must_use]
+pub fn is_fully_reserved(sequence: &SequenceStatusBody) -> bool {
+    sequence.next.is_none() && sequence.cache > 0
 }
 
 #[cfg(test)]

@@ -190,6 +190,9 @@ impl Shell {
         for field in REMOVED_FIELDS {
             text = remove_field(&text, &format!(",\"{field}\":"));
         }
+        if let Some((before, rates)) = text.split_once(",\"rates\":[") {
+            text = format!("{before}{}", rates.split_once(']').unwrap().1);
+        }
         text = mask_quoted(&text, "\"state_hash\":\"");
         mask_digits(&text, "failed after ").replace("_ attempt in", "_ attempts in")
     }

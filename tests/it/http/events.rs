@@ -5,7 +5,7 @@ use reqwest::Response;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
-use crate::support::cluster::{WAIT_TIMEOUT, three_nodes, wait_for_leader_change};
+use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, three_nodes, wait_for_leader_change};
 use crate::support::node::{Node, serve_args, wait_until_ready};
 
 /// An open event stream and its unparsed input.
@@ -136,4 +136,25 @@ async fn stream_reports_new_leader_and_removed_member() {
     client.members().remove(gone).await.unwrap();
     let (_, left) = events.until("member_left").await;
     assert_eq!(left["node"], gone);
+}
+
+#[tokio::test]
+async fn leader_event_of_a_restarted_node_has_the_time_of_the_election() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = three_nodes(directory.path()).await;
+    let gone = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    cluster.kill(&[gone]).await.unwrap();
+    wait_for_leader_change(&mut cluster, gone).await;
+    // A commit shows that the election is over.
+    create_sequence(&cluster, "albums").await;
+
+    cluster.start(&[gone]).unwrap();
+    cluster.all_ready(WAIT_TIMEOUT).await.unwrap();
+
+    let mut events = Events::open(&cluster.url(gone).unwrap(), None).await;
+    let (_, started) = events.until("started").await;
+    let (_, elected) = events.until("leader").await;
+    // Without the zone, a shorter fraction sorts before a longer one with the same digits.
+    let time = |event: &Value| event["at"].as_str().unwrap().replace('Z', "");
+    assert!(time(&elected) < time(&started), "{elected} {started}");
 }

@@ -3,4 +3,5 @@
 mod alerts;
 mod host_warnings;
 mod metrics;
+mod rates;
 mod traces;

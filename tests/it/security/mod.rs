@@ -9,3 +9,4 @@ mod secrets;
 mod sequence_limits;
 mod tls;
 mod tokens;
+mod unverified_token;

@@ -48,6 +48,9 @@ pub struct ClusterStatusBody {
     /// is false, and their other fields are the last known ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub late_members: Vec<u64>,
+    /// The members' rates without rounding. Omits a member whose status is unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rates: Vec<MemberRatesBody>,
 }
 
 impl ClusterStatusBody {
@@ -71,8 +74,21 @@ impl From<ClusterBody> for ClusterStatusBody {
             stalled_members: Vec::new(),
             lagging_members: Vec::new(),
             late_members: Vec::new(),
+            rates: Vec::new(),
         }
     }
+}
+
+/// A member's request rates over the last few seconds.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
+pub struct MemberRatesBody {
+    /// The member's id.
+    pub node: u64,
+    /// The ranges granted per second to clients of this node.
+    pub exact_grants_per_second: f64,
+    /// The leases per second that this node rejected or failed to serve.
+    pub lease_errors_per_second: f64,
 }
 
 /// A problem of a member's host, such as a log volume that hangs. The member keeps running.

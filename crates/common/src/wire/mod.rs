@@ -23,7 +23,7 @@ mod token;
 mod urgency;
 
 pub use admin::{
-    ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, HostWarningBody,
+    ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, HostWarningBody, MemberRatesBody,
     PeerConnectionFailureBody, PeerTlsFailureBody, RestoreBody, SequenceLimitBody,
     SetSequenceLimitBody,
 };

@@ -38,6 +38,7 @@ use super::read::Reads;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::store::{FormationRecord, SnapshotInbox};
+use crate::telemetry::metrics::RequestRates;
 use crate::telemetry::warnings::Warning;
 use crate::types::{
     Incarnation, Leadership, LogId, Member, NodeId, SentinelAddresses, TypeConfig, Vote,
@@ -307,6 +308,15 @@ impl PeerService for Inbound {
 
     fn has_given_way(&self) -> bool {
         self.handle.has_given_way()
+    }
+
+    fn rates(&self) -> RequestRates {
+        self.monitor.recent().rates()
+    }
+
+    fn election_age_ms(&self, term: u64) -> Option<u64> {
+        let age = self.monitor.own_election_age(term)?;
+        u64::try_from(age.as_millis()).ok()
     }
 
     fn leader_priority(&self) -> u32 {

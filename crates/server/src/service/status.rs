@@ -6,7 +6,8 @@ use std::time::Duration;
 use futures::future::join;
 use highwater_common::health::{Failure, judge};
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, HealthBody, HostWarningBody, PeerTlsFailureBody, RestoreBody,
+    ClusterBody, ClusterStatusBody, HealthBody, HostWarningBody, MemberRatesBody,
+    PeerTlsFailureBody, RestoreBody,
 };
 use tokio::time::Instant;
 
@@ -92,11 +93,28 @@ impl Service {
             stalled_members,
             lagging_members,
             late_members: list.late,
+            rates: self.describe_rates(view),
         };
         let health = judge(&status);
         status.cluster.tolerates_loss_of = health.tolerates_loss_of;
         status.health = Some(health);
         status
+    }
+
+    fn describe_rates(&self, view: &ClusterView) -> Vec<MemberRatesBody> {
+        let members = view.members.iter();
+        let bodies = members.filter_map(|(id, member)| {
+            let rates = self
+                .consensus
+                .monitor
+                .rates_of(*id, member.status.as_ref()?);
+            Some(MemberRatesBody {
+                node: id.get(),
+                exact_grants_per_second: rates.grants.exact(),
+                lease_errors_per_second: rates.lease_errors.exact(),
+            })
+        });
+        bodies.collect()
     }
 
     fn describe_host_warnings(&self) -> Vec<HostWarningBody> {

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use highwater_common::sequence::SequenceName;
 use serde::{Serialize, Serializer, ser};
@@ -36,7 +36,7 @@ pub(crate) enum Event {
         /// The node id.
         node: u64,
     },
-    /// This node observed a new leader or term.
+    /// A leader was elected.
     Leader {
         /// The leader's node id.
         leader: u64,
@@ -142,7 +142,13 @@ impl Default for Events {
 impl Events {
     /// Appends an event and wakes the readers. Evicts the oldest event if the buffer is full.
     pub(crate) fn publish(&self, event: Event) {
-        let at = SystemTime::now();
+        self.publish_past(event, Duration::ZERO);
+    }
+
+    /// Appends an event that happened `age` ago.
+    pub(crate) fn publish_past(&self, event: Event, age: Duration) {
+        let now = SystemTime::now();
+        let at = now.checked_sub(age).unwrap_or(now);
         self.buffer.send_modify(|buffer| {
             if buffer.newest.len() >= EVENTS_MAX {
                 buffer.newest.pop_front();

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use highwater_common::exhaustion::Outlook;
+use highwater_common::exhaustion::{Outlook, is_fully_reserved};
 use highwater_common::health::{Failure, Members};
+use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{ClusterStatusBody, MemberBody, MemberDisk, SequenceStatusBody};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -12,7 +13,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Paragraph, RenderDirection, Sparkline, Wrap};
 
 use super::summary::{self, SYNC_SLOW_MS};
-use super::{Dashboard, Load};
+use super::{Dashboard, Load, first_with_match, grant_rate};
 use crate::cli::commands::sequence::time::layout_and_end;
 use crate::cli::health::Role;
 use crate::cli::humanize::{duration_in_words, used_percent};
@@ -80,7 +81,8 @@ pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, colours: Colour
     let [top, members, sequences, charts, events, bottom] = Layout::vertical(heights).areas(area);
     frame.render_widget(fit::paragraph(summary, area.width), top);
     draw_members(frame, members, &sample.status, dashboard, colours);
-    draw_sequences(frame, sequences, &sample.sequences, colours);
+    let prefix = dashboard.prefix.as_ref();
+    draw_sequences(frame, sequences, &sample.sequences, prefix, colours);
     draw_charts(frame, charts, &dashboard.loads);
     let lines = dashboard
         .events
@@ -126,7 +128,7 @@ fn draw_members(
             or_dash(member.lag),
             disk(member).to_owned(),
             ms(member.sync_ms),
-            or_dash(member.grants_per_second),
+            or_dash(grant_rate(status, member).map(format_rate)),
             ms(member.p99_ms),
             member.api.clone(),
         ];
@@ -174,6 +176,7 @@ fn draw_sequences(
     frame: &mut Frame<'_>,
     area: Rect,
     sequences: &[SequenceStatusBody],
+    prefix: Option<&SequenceName>,
     colours: Colours,
 ) {
     let row = |sequence: &SequenceStatusBody| {
@@ -183,6 +186,7 @@ fn draw_sequences(
             _ => Style::new(),
         };
         let exhausted_in = match (sequence.next, layout_and_end(sequence)) {
+            (None, _) if is_fully_reserved(sequence) => "fully reserved".to_owned(),
             (None, _) => "exhausted".to_owned(),
             (Some(_), Some((layout, end))) => format!("{end} ({layout})"),
             (Some(_), None) => or_dash(sequence.exhausted_in_seconds.map(duration_in_words)),
@@ -203,7 +207,7 @@ fn draw_sequences(
     } else {
         "sequences, nearest to exhaustion first"
     };
-    let rows = sequences.iter().take(visible).map(row);
+    let rows = first_with_match(sequences, visible, prefix).map(row);
     draw_section(
         frame,
         area,
@@ -224,10 +228,25 @@ fn draw_charts(frame: &mut Frame<'_>, area: Rect, loads: &VecDeque<Load>) {
         frame.render_widget(chart.direction(RenderDirection::RightToLeft), area);
     };
     let now = loads.front().copied().unwrap_or_default();
-    let rate = format!("grants/s: {}", now.grants_per_second);
-    chart(left, rate, |load| load.grants_per_second);
+    let rate = format!("grants/s: {}", format_rate(now.grants_per_second));
+    chart(left, rate, |load| thousandths(load.grants_per_second));
     let p99 = format!("p99 latency: {:.1} ms", now.p99.as_secs_f64() * 1e3);
     chart(right, p99, |load| {
         u64::try_from(load.p99.as_micros()).unwrap_or(u64::MAX)
     });
+}
+
+/// Formats a rate, with a decimal if it is low.
+fn format_rate(rate: f64) -> String {
+    let decimals = usize::from(0.0 < rate && rate < 10.0);
+    format!("{rate:.decimals$}")
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "a rate is not negative, and the cast saturates on overflow"
+)]
+fn thousandths(rate: f64) -> u64 {
+    (rate * 1e3) as u64
 }

@@ -17,7 +17,8 @@ use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::exhaustion::Outlook;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
-    ClusterStatusBody, HealthProblemKind, HealthVerdict, ProblemCode, SequenceStatusBody,
+    ClusterStatusBody, HealthProblemKind, HealthVerdict, MemberBody, ProblemCode,
+    SequenceStatusBody,
 };
 use highwater_harness::interrupted;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -135,7 +136,7 @@ impl Poller {
         known.extend(listed.sequences);
         Ok(Sample {
             status,
-            sequences: sort_by_exhaustion(known.into_iter()),
+            sequences: sort_by_exhaustion(known.into_iter(), self.prefix.as_ref()),
         })
     }
 
@@ -176,16 +177,41 @@ fn is_responder_left_behind(status: &ClusterStatusBody) -> bool {
         && health.verdict != HealthVerdict::Unavailable
 }
 
-/// Sorts the active sequences, closest to exhaustion first, and keeps the first `SHOWN_MAX`.
+/// Sorts the active sequences, closest to exhaustion first, and keeps `SHOWN_MAX` of them.
 /// If a name appears twice, the later entry wins.
-fn sort_by_exhaustion(known: impl Iterator<Item = SequenceStatusBody>) -> Vec<SequenceStatusBody> {
+fn sort_by_exhaustion(
+    known: impl Iterator<Item = SequenceStatusBody>,
+    prefix: Option<&SequenceName>,
+) -> Vec<SequenceStatusBody> {
     let known = known.map(|sequence| (sequence.sequence.clone(), sequence));
     let known: BTreeMap<SequenceName, SequenceStatusBody> = known.collect();
     let mut sequences: Vec<SequenceStatusBody> = known.into_values().collect();
     sequences.retain(|sequence| !sequence.retired);
     sequences.sort_by_key(|sequence| Reverse(Outlook::of(sequence).urgency()));
-    sequences.truncate(SHOWN_MAX);
-    sequences
+    first_with_match(&sequences, SHOWN_MAX, prefix)
+        .cloned()
+        .collect()
+}
+
+/// Returns the first `count` sequences. If those lack the sequence whose whole name is `prefix`, it
+/// takes the last place, because no longer prefix could find it.
+fn first_with_match<'a>(
+    sequences: &'a [SequenceStatusBody],
+    count: usize,
+    prefix: Option<&SequenceName>,
+) -> impl Iterator<Item = &'a SequenceStatusBody> + use<'a> {
+    let mut omitted = sequences.iter().skip(count);
+    let exact_match = omitted.find(|sequence| Some(&sequence.sequence) == prefix);
+    let others = count.saturating_sub(usize::from(exact_match.is_some()));
+    sequences.iter().take(others).chain(exact_match).take(count)
+}
+
+/// Returns a member's grants per second. A node of release 0.10 reports only whole numbers.
+fn grant_rate(status: &ClusterStatusBody, member: &MemberBody) -> Option<f64> {
+    match status.rates.iter().find(|rates| rates.node == member.id) {
+        Some(rates) => Some(rates.exact_grants_per_second),
+        None => u32::try_from(member.grants_per_second?).ok().map(f64::from),
+    }
 }
 
 pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
@@ -234,6 +260,7 @@ impl Args {
         })?;
         let (updates, dashboard) = channel(Dashboard {
             pin: self.connect.pin().clone(),
+            prefix: self.prefix.clone(),
             ..Dashboard::default()
         });
         let client = poller.client.clone();
@@ -253,6 +280,7 @@ impl Args {
 #[derive(Debug, Clone, Default)]
 struct Dashboard {
     pin: ClusterPin,
+    prefix: Option<SequenceName>,
     sample: Option<Sample>,
     /// The error from the latest poll, if it failed.
     last_error: Option<String>,
@@ -265,7 +293,7 @@ struct Dashboard {
 /// The combined load of all nodes.
 #[derive(Debug, Clone, Copy, Default)]
 struct Load {
-    grants_per_second: u64,
+    grants_per_second: f64,
     /// The highest p99 latency of any node.
     p99: Duration,
 }
@@ -273,11 +301,11 @@ struct Load {
 impl Dashboard {
     fn add(&mut self, sample: Sample) {
         let members = || sample.status.cluster.members.iter();
-        let rates = members().filter_map(|member| member.grants_per_second);
+        let rates = members().filter_map(|member| grant_rate(&sample.status, member));
         let p99 =
             members().filter_map(|member| Duration::try_from_secs_f64(member.p99_ms? / 1e3).ok());
         self.loads.push_front(Load {
-            grants_per_second: rates.fold(0, u64::saturating_add),
+            grants_per_second: rates.fold(0.0, |sum, rate| sum + rate),
             p99: p99.max().unwrap_or_default(),
         });
         self.loads.truncate(LOADS_MAX);

@@ -1,6 +1,6 @@
 //! The summary at the top of `highwater top`: leader, quorum, next exhaustion and disk health.
 
-use highwater_common::exhaustion::{HORIZON_SECONDS, Outlook};
+use highwater_common::exhaustion::{HORIZON_SECONDS, Outlook, is_fully_reserved};
 use highwater_common::wire::{
     ClusterBody, ClusterStatusBody, HealthProblemBody, HealthProblemKind, HealthVerdict,
     MemberDisk, SequenceStatusBody,
@@ -135,6 +135,10 @@ fn exhaustion_line(sequences: &[SequenceStatusBody], colours: Colours) -> Line<'
     let name = fit::name(first.sequence.as_str(), NAME_CHARS_MAX);
     let used = used_percent(first);
     match first.exhausted_in_seconds {
+        _ if is_fully_reserved(first) => {
+            let text = format!(" Sequence {name} has no ids beyond the leader's cache.");
+            Line::styled(text, colours.alarm())
+        }
         _ if first.next.is_none() => {
             let text = format!(" Sequence {name} is exhausted and rejects leases.");
             Line::styled(text, colours.alarm())

@@ -1,7 +1,7 @@
 use highwater_common::health::Members;
 use highwater_common::wire::{
-    ClusterBody, HostWarningBody, MemberBody, MemberDisk, MemberRole, Number, RestoreBody,
-    SequenceBody,
+    ClusterBody, HostWarningBody, MemberBody, MemberDisk, MemberRatesBody, MemberRole, Number,
+    RestoreBody, SequenceBody,
 };
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
@@ -333,7 +333,7 @@ fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
     let mut sample = sample();
     sample.sequences[0].body.exhausted_in_seconds = Some(u64::MAX);
     sample.sequences[1].body.used_ratio = 0.99;
-    sample.sequences = sort_by_exhaustion(sample.sequences.into_iter());
+    sample.sequences = sort_by_exhaustion(sample.sequences.into_iter(), None);
     dashboard.add(sample);
 
     let lines: Vec<String> = shown(&dashboard).lines().map(collapse_spaces).collect();
@@ -374,6 +374,67 @@ fn charts_have_one_column_per_sample() {
 }
 
 #[test]
+fn adds_rates_below_one_per_second() {
+    let mut sample = sample();
+    let rates = [(1, 0.8), (2, 0.8), (3, 0.6)].map(|(node, rate)| MemberRatesBody {
+        node,
+        exact_grants_per_second: rate,
+        lease_errors_per_second: 0.0,
+    });
+    sample.status.rates = rates.into();
+    let mut dashboard = Dashboard::default();
+    dashboard.add(sample);
+
+    let shown = shown(&dashboard);
+
+    assert!(shown.contains("grants/s: 2.2 "), "{shown}");
+    assert!(shown.contains(" 0.6 "), "{shown}");
+}
+
+#[test]
+fn only_a_sequence_without_a_cache_is_shown_as_exhausted() {
+    for (cache, summary, cell) in [
+        (0, "is exhausted and rejects leases.", " exhausted\n"),
+        (
+            1_000,
+            "has no ids beyond the leader's cache.",
+            " fully reserved\n",
+        ),
+    ] {
+        let mut sample = sample();
+        sample.sequences[0].body.next = None;
+        sample.sequences[0].body.cache = cache;
+        let mut dashboard = Dashboard::default();
+        dashboard.add(sample);
+
+        let shown = shown(&dashboard);
+
+        assert!(shown.contains(summary) && shown.contains(cell), "{shown}");
+    }
+}
+
+#[test]
+fn shows_the_sequence_whose_name_is_the_prefix() {
+    let prefix: SequenceName = "orders".parse().unwrap();
+    let fuller = (1..=150).map(|number| sequence(&format!("orders-{number}"), 0.5));
+    let known = fuller.chain([sequence("orders", 0.0)]).map(Into::into);
+    let sequences = sort_by_exhaustion(known, Some(&prefix));
+    assert_eq!(sequences.len(), SHOWN_MAX);
+    let mut dashboard = Dashboard {
+        prefix: Some(prefix),
+        ..Dashboard::default()
+    };
+    dashboard.add(Sample {
+        sequences,
+        ..sample()
+    });
+
+    let shown = shown(&dashboard);
+
+    assert!(shown.contains("\n orders  "), "{shown}");
+}
+
+#[test]
 fn formats_events_and_skips_other_lines() {
     let event =
         r#"data: {"at":"2026-03-01T09:30:00.12Z","event":"member_left","node":2,"why":null}"#;
@@ -408,7 +469,7 @@ fn sorts_by_time_to_exhaustion_then_usage() {
         within("sooner", 0.1, Some(8)),
     ];
 
-    let names = sort_by_exhaustion(known.into_iter().map(Into::into));
+    let names = sort_by_exhaustion(known.into_iter().map(Into::into), None);
 
     let names: Vec<&str> = names.iter().map(|one| one.sequence.as_str()).collect();
     assert_eq!(names, ["ended", "soon", "sooner", "fuller", "still"]);

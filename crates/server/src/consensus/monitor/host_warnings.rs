@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use futures::future::join_all;
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
@@ -24,22 +23,11 @@ impl Monitor {
 
     /// Queries the warnings of the other members that replied to a poll.
     pub(super) async fn collect_warnings(&self, polled: &ClusterView, deadline: Instant) {
-        let queries = polled.members.iter().map(async |(id, view)| {
-            if *id == self.handle.node() {
-                return None;
-            }
-            if !view.status.as_ref()?.supports(Capability::Warnings) {
-                return None;
-            }
-            let reply = self
-                .handle
-                .call(*id, &view.member, Call::Warnings, deadline);
-            match reply.await {
-                Ok(Reply::Warnings(warnings)) => Some((*id, warnings)),
-                Ok(_) | Err(_) => None,
-            }
+        let replies = self.call_members(polled, Capability::Warnings, Call::Warnings, deadline);
+        let warnings = replies.await.filter_map(|(id, reply)| match reply {
+            Reply::Warnings(warnings) => Some((id, warnings)),
+            _ => None,
         });
-        let reported = join_all(queries).await.into_iter().flatten().collect();
-        *self.peer_warnings.lock().ignore_poison() = reported;
+        *self.peer_warnings.lock().ignore_poison() = warnings.collect();
     }
 }

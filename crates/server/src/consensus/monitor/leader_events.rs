@@ -16,6 +16,9 @@ type Members = BTreeMap<NodeId, bool>;
 impl Monitor {
     /// Emits an event for each new leadership and each membership change that this node observes.
     /// The leadership of `started_with`, the last log entry at startup, is not reported.
+    ///
+    /// The event of a leadership has the time of its election. The log and the audit log have the
+    /// time at which this node learned of it.
     pub(crate) async fn emit_leader_events(
         &self,
         audit: Audit,
@@ -52,7 +55,17 @@ impl Monitor {
                 let without_leader_ms = after.map(|after| after.as_millis());
                 tracing::info!(leader, term, without_leader_ms, "leader changed");
                 audit.record(|| audit::Event::Leader { leader, term });
-                events.publish(Event::Leader { leader, term });
+                if was_leader {
+                    self.record_won_election(term);
+                }
+                let event = Event::Leader { leader, term };
+                match self.election_age(new).await {
+                    Some(age) => events.publish_past(event, age),
+                    // This node heard from the previous leader, so it ran during the election.
+                    None if after.is_some() => events.publish(event),
+                    // The election may have taken place long before this node started.
+                    None => {}
+                }
             }
             // The first membership observed is the one at startup, not a change.
             if !members.is_empty() {

@@ -10,12 +10,14 @@
 mod cluster_status;
 pub(super) mod divergence;
 mod dns_check;
+mod election_age;
 mod host_warnings;
 mod last_known;
 mod leader_events;
 pub(super) mod member_list;
 mod peer_connections;
 mod peer_events;
+mod peer_rates;
 mod poll;
 pub(super) mod progress;
 mod sentinels;
@@ -25,6 +27,7 @@ mod tls_check;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use self::election_age::WonElection;
 use self::last_known::LastKnown;
 use self::peer_connections::FailedConnections;
 use self::sentinels::Sentinels;
@@ -34,7 +37,7 @@ use super::handle::RaftHandle;
 use super::read::limiter::ReadLimiter;
 use crate::store::{Disk, LogSize};
 use crate::table::FeatureLevel;
-use crate::telemetry::metrics::{LoadHistory, LoadSampler};
+use crate::telemetry::metrics::{LoadHistory, LoadSampler, RequestRates};
 use crate::telemetry::warnings::Warning;
 use crate::types::NodeId;
 
@@ -53,6 +56,10 @@ pub(crate) struct Monitor {
     failed_connections: Mutex<FailedConnections>,
     /// The warnings that the other members reported in the latest poll.
     peer_warnings: Mutex<BTreeMap<NodeId, Vec<Warning>>>,
+    /// The rates that the other members reported in the latest poll.
+    peer_rates: Mutex<BTreeMap<NodeId, RequestRates>>,
+    /// The last election that this node has won since it started.
+    won_election: Mutex<Option<WonElection>>,
     pub(crate) history: LoadHistory,
     sentinels: Sentinels,
     tls_check: TlsCheck,
@@ -78,6 +85,8 @@ impl Monitor {
             stall: Mutex::default(),
             failed_connections: Mutex::default(),
             peer_warnings: Mutex::default(),
+            peer_rates: Mutex::default(),
+            won_election: Mutex::default(),
             history: LoadHistory::default(),
             sentinels: Sentinels::default(),
             tls_check: TlsCheck::default(),

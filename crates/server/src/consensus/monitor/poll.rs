@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::{join_all, join3};
+use futures::future::{join_all, join4};
 use highwater_common::health::Failure;
 use tokio::time::{Instant, sleep};
 use tracing::{Level, debug};
@@ -14,7 +14,7 @@ use super::Monitor;
 use super::divergence::DivergenceError;
 use super::member_list::MemberList;
 use crate::consensus::latency::Sample;
-use crate::consensus::peer::messages::ClusterView;
+use crate::consensus::peer::messages::{Call, Capability, ClusterView, Reply};
 use crate::types::NodeId;
 
 /// The interval between rounds, and the timeout of each. A node that replies later is skipped until
@@ -33,8 +33,6 @@ impl Monitor {
             let (view, samples) = self.measure_members().await;
             self.record_latency(&samples);
             self.last_known().record_poll(&view);
-            let statuses = view.members.values().flat_map(|member| &member.status);
-            self.history.record(statuses.map(|status| status.load));
             let polled = view.members.iter();
             let polled = polled.filter_map(|(id, member)| Some((*id, member.status.as_ref()?)));
             self.handle.replication_watch().record_poll(polled);
@@ -43,10 +41,11 @@ impl Monitor {
                 return diverged;
             }
             let deadline = Instant::now() + INTERVAL;
-            join3(
+            join4(
                 self.check_stall(&view, deadline),
                 self.check_connections(&view, deadline),
                 self.collect_warnings(&view, deadline),
+                self.collect_rates(&view, deadline),
             )
             .await;
         }
@@ -71,6 +70,28 @@ impl Monitor {
         });
         let samples = join_all(queries).await.into_iter().collect();
         (view, samples)
+    }
+
+    /// Sends `call` to the other members that replied to a poll and have the `capability`. Returns
+    /// the replies that arrive before the deadline.
+    pub(super) async fn call_members(
+        &self,
+        polled: &ClusterView,
+        capability: Capability,
+        call: Call,
+        deadline: Instant,
+    ) -> impl Iterator<Item = (NodeId, Reply)> + use<> {
+        let calls = polled.members.iter().map(async |(id, view)| {
+            if *id == self.handle.node() {
+                return None;
+            }
+            if !view.status.as_ref()?.supports(capability) {
+                return None;
+            }
+            let reply = self.handle.call(*id, &view.member, call.clone(), deadline);
+            Some((*id, reply.await.ok()?))
+        });
+        join_all(calls).await.into_iter().flatten()
     }
 
     /// Logs each voter whose availability differs from `logged`, and updates `logged`.

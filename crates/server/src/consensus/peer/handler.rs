@@ -19,6 +19,7 @@ use super::messages::{
     NodeStatus, PeerIdentity, PeerRefusal, Purpose, ReadIndexReply, Reply, Verdict,
 };
 use crate::store::{SnapshotFile, SnapshotInbox};
+use crate::telemetry::metrics::RequestRates;
 use crate::telemetry::trace::Span;
 use crate::telemetry::warnings::Warning;
 use crate::types::{
@@ -166,6 +167,16 @@ pub(crate) trait PeerService: Clone + Send + Sync + 'static {
     /// Returns whether this node has recently given way as a leader that could not commit.
     fn has_given_way(&self) -> bool {
         false
+    }
+
+    /// Returns this node's recent request rates.
+    fn rates(&self) -> RequestRates {
+        RequestRates::default()
+    }
+
+    /// Returns the milliseconds since this node won the election of `term`, if it knows them.
+    fn election_age_ms(&self, _term: u64) -> Option<u64> {
+        None
     }
 
     /// Returns this node's leader priority.

@@ -138,6 +138,10 @@ async fn dispatch<S: PeerService>(service: &S, from: NodeId, call: Call) -> Repl
         Call::Warnings => Reply::Warnings(service.warnings()),
         Call::LeaderReport => Reply::LeaderReport(service.leader_report()),
         Call::HasGivenWay => Reply::HasGivenWay(service.has_given_way()),
+        Call::Rates => Reply::Rates(service.rates()),
+        Call::ElectionAge { term } => Reply::ElectionAge {
+            age_ms: service.election_age_ms(term),
+        },
         Call::Sentinel => Reply::Sentinel(service.sentinel_addresses()),
         Call::Clock => Reply::Clock {
             unix_ms: host::unix_ms(),

@@ -28,6 +28,7 @@ use crate::table::{
     ImportOutcome, KeyedReply, Origin, Outcome, Refusal as TableRefusal, Reservation, SessionId,
     Table, TokenChange, TokenId, testing,
 };
+use crate::telemetry::metrics::RequestRates;
 use crate::telemetry::warnings::Warning;
 use crate::types::{Entry, Leadership, Membership, Payload, Proposal, StoredMembership};
 
@@ -676,6 +677,34 @@ fn leader_report_encoding_is_stable() {
 fn has_given_way_encoding_is_stable() {
     assert_encoding(&Call::HasGivenWay, "14000000");
     assert_encoding(&Reply::HasGivenWay(true), "15000000 01");
+}
+
+#[test]
+fn rates_encoding_is_stable() {
+    let rates = RequestRates::estimate(Load {
+        grants_per_second: 1,
+        ids_per_second: 2,
+        refusals_per_second: 3,
+        ..Load::default()
+    });
+    let rates = RequestRates {
+        lease_errors: RequestRates::default().lease_errors,
+        ..rates
+    };
+    assert_encoding(&Call::Rates, "15000000");
+    assert_encoding(
+        &Reply::Rates(rates),
+        "16000000 e803000000000000 d007000000000000 b80b000000000000 0000000000000000",
+    );
+}
+
+#[test]
+fn election_age_encoding_is_stable() {
+    assert_encoding(&Call::ElectionAge { term: 7 }, "16000000 0700000000000000");
+    assert_encoding(
+        &Reply::ElectionAge { age_ms: Some(5) },
+        "17000000 01 0500000000000000",
+    );
 }
 
 #[test]

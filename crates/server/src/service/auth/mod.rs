@@ -250,6 +250,7 @@ impl ServiceHandle {
     ///
     /// # Errors
     /// - [`ServiceError::Unauthenticated`] if the request has no valid token.
+    /// - [`ServiceError::UnverifiedToken`] if the token is unknown and this node has no leader.
     /// - [`ServiceError::Starting`] if the token is unknown and this node has not caught up, or if
     ///   the node cannot tell yet whether it requires tokens.
     /// - [`ServiceError::Denied`] if the token lacks the permission.
@@ -279,11 +280,7 @@ impl ServiceHandle {
         let tables = self.tables();
         let hash = token.ok_or(ServiceError::Unauthenticated)?;
         let Some(credential) = authenticator.find(hash, tables) else {
-            // The token may be newer than this node's table. If the node lags, return a retryable
-            // error so that the client tries another node.
-            if !self.recovered()?.consensus.membership.has_caught_up() {
-                return Err(ServiceError::Starting);
-            }
+            self.check_tokens_are_current()?;
             return Err(ServiceError::Unauthenticated);
         };
         check_permission(&credential, permission)?;
@@ -295,6 +292,20 @@ impl ServiceHandle {
             credential: Some(credential),
             confirmed_until: None,
         })
+    }
+
+    /// Fails if the cluster may have a token that this node's table lacks. The error is retryable,
+    /// so that the client tries another node.
+    fn check_tokens_are_current(&self) -> Result<(), ServiceError> {
+        let service = self.running()?;
+        service.check_history()?;
+        if !service.consensus.has_leader_contact() {
+            return Err(ServiceError::UnverifiedToken);
+        }
+        if !self.recovered()?.consensus.membership.has_caught_up() {
+            return Err(ServiceError::Starting);
+        }
+        Ok(())
     }
 
     /// Returns whether the cluster has ever had a token. Fails while the table lacks stored data

@@ -1,7 +1,7 @@
 //! The cluster's load over the last 10 minutes, which fills the status page's charts when it opens.
 //!
-//! Every node already queries all members once per second to compare state hashes. The samples come
-//! from those replies, so the history needs no task or peer message of its own.
+//! Every node polls all members once per second. The samples come from those replies, so the history
+//! needs no task of its own.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -10,47 +10,51 @@ use std::time::Duration;
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
-use super::Load;
+use super::{Load, RequestRates};
 
 /// The minimum time between samples.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// How long a sample is kept. With [`INTERVAL`], this limits the history to 300 samples.
 const RETENTION: Duration = Duration::from_secs(600);
 
+/// The load of several members: the sum of each rate and the maximum of each latency.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ClusterLoad {
+    pub(crate) rates: RequestRates,
+    pub(crate) p50_us: Option<u64>,
+    pub(crate) p99_us: Option<u64>,
+    pub(crate) sync_us: Option<u64>,
+}
+
 /// Recent samples of the cluster's load, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct LoadHistory {
-    samples: Mutex<VecDeque<(Instant, Load)>>,
+    samples: Mutex<VecDeque<(Instant, ClusterLoad)>>,
 }
 
 impl LoadHistory {
-    /// Combines the members' loads into one sample: the sum of each rate and the maximum of each
-    /// latency. Does nothing if the previous sample is too recent.
-    pub(crate) fn record(&self, members: impl Iterator<Item = Load>) {
+    /// Combines the members' loads into one sample. Does nothing if the previous one is too recent.
+    pub(crate) fn record(&self, members: impl Iterator<Item = (Load, RequestRates)>) {
         let now = Instant::now();
         let mut samples = self.samples.lock().ignore_poison();
         if samples.back().is_some_and(|(at, _)| now - *at < INTERVAL) {
             return;
         }
         samples.retain(|(at, _)| now - *at < RETENTION);
-        samples.push_back((now, members.fold(Load::default(), combine)));
+        samples.push_back((now, members.fold(ClusterLoad::default(), combine)));
     }
 
     /// Returns the samples with their ages, oldest first.
-    pub(crate) fn samples(&self) -> Vec<(Duration, Load)> {
+    pub(crate) fn samples(&self) -> Vec<(Duration, ClusterLoad)> {
         let samples = self.samples.lock().ignore_poison();
         let aged = samples.iter().map(|(at, load)| (at.elapsed(), *load));
         aged.collect()
     }
 }
 
-fn combine(total: Load, member: Load) -> Load {
-    let sum = |rate: fn(&Load) -> u64| rate(&total).saturating_add(rate(&member));
-    Load {
-        uptime_seconds: total.uptime_seconds.max(member.uptime_seconds),
-        grants_per_second: sum(|load| load.grants_per_second),
-        ids_per_second: sum(|load| load.ids_per_second),
-        refusals_per_second: sum(|load| load.refusals_per_second),
+fn combine(total: ClusterLoad, (member, rates): (Load, RequestRates)) -> ClusterLoad {
+    ClusterLoad {
+        rates: total.rates.plus(rates),
         p50_us: total.p50_us.max(member.p50_us),
         p99_us: total.p99_us.max(member.p99_us),
         sync_us: total.sync_us.max(member.sync_us),
@@ -71,13 +75,20 @@ mod tests {
         };
 
         for _ in 0..1_000 {
-            history.record([load(1, Some(9)), load(2, Some(5)), load(4, None)].into_iter());
+            let members = [load(1, Some(9)), load(2, Some(5)), load(4, None)];
+            history.record(
+                members
+                    .into_iter()
+                    .map(|it| (it, RequestRates::estimate(it))),
+            );
             tokio::time::advance(Duration::from_secs(1)).await;
         }
 
         let samples = history.samples();
         assert_eq!(samples.len(), 300);
-        assert_eq!(samples[0], (RETENTION, load(7, Some(9))));
+        let (age, oldest) = samples[0];
+        assert_eq!(age, RETENTION);
+        assert_eq!((oldest.rates.grants.rounded(), oldest.p99_us), (7, Some(9)));
         assert_eq!(samples[299].0, INTERVAL);
     }
 }

@@ -27,7 +27,17 @@ pub(crate) struct LeaseMetrics {
     replays: Counter,
     refusals: Family<[(&'static str, &'static str); 1], Counter>,
     refused: Counter,
+    failed_leases: Counter,
     requests: Timings,
+}
+
+/// The counts since the node started.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Totals {
+    pub(super) grants: u64,
+    pub(super) ids: u64,
+    pub(super) refusals: u64,
+    pub(super) lease_errors: u64,
 }
 
 impl LeaseMetrics {
@@ -48,6 +58,11 @@ impl LeaseMetrics {
     pub(crate) fn refused(&self, code: &'static str) {
         self.refusals.get_or_create(&[("code", code)]).inc();
         self.refused.inc();
+    }
+
+    /// Records that an error response was to a lease.
+    pub(crate) fn failed_lease(&self) {
+        self.failed_leases.inc();
     }
 
     pub(super) fn register(&self, registry: &mut Registry) {
@@ -81,8 +96,13 @@ impl LeaseMetrics {
         );
     }
 
-    pub(super) fn counts(&self) -> (u64, u64, u64) {
-        (self.grants.get(), self.ids.get(), self.refused.get())
+    pub(super) fn totals(&self) -> Totals {
+        Totals {
+            grants: self.grants.get(),
+            ids: self.ids.get(),
+            refusals: self.refused.get(),
+            lease_errors: self.failed_leases.get(),
+        }
     }
 
     pub(super) fn requests(&self) -> &Timings {

@@ -8,8 +8,9 @@ use highwater_common::sync::IgnorePoison as _;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::Metrics;
+use super::leases::Totals;
 use super::timings::Counts;
+use super::{Metrics, RequestRates};
 
 /// How often the counters are sampled.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -47,9 +48,7 @@ pub(crate) struct LoadSampler {
 #[derive(Debug, Clone, Copy)]
 struct Sample {
     at: Instant,
-    grants: u64,
-    ids: u64,
-    refusals: u64,
+    totals: Totals,
     requests: Counts,
     syncs: Counts,
 }
@@ -79,26 +78,22 @@ impl LoadSampler {
         }
     }
 
-    /// Returns the recent load. During the first second, only the uptime is set.
+    /// Returns the recent load, with rounded rates. During the first second, only the uptime is set.
     pub(crate) fn load(&self) -> Load {
-        let samples = self.samples.lock().ignore_poison();
         let idle = Load {
             uptime_seconds: self.started.elapsed().as_secs(),
             ..Load::default()
         };
+        let rates = self.rates();
+        let samples = self.samples.lock().ignore_poison();
         let (Some(first), Some(last)) = (samples.front(), samples.back()) else {
             return idle;
         };
-        let millis = u64::try_from((last.at - first.at).as_millis()).unwrap_or(u64::MAX);
-        if millis == 0 {
-            return idle;
-        }
-        let rate = |now: u64, then: u64| now.saturating_sub(then).saturating_mul(1_000) / millis;
         let requests = last.requests.since(&first.requests);
         Load {
-            grants_per_second: rate(last.grants, first.grants),
-            ids_per_second: rate(last.ids, first.ids),
-            refusals_per_second: rate(last.refusals, first.refusals),
+            grants_per_second: rates.grants.rounded(),
+            ids_per_second: rates.ids.rounded(),
+            refusals_per_second: rates.refusals.rounded(),
             p50_us: requests.quantile(500),
             p99_us: requests.quantile(990),
             sync_us: last.syncs.since(&first.syncs).quantile(500),
@@ -106,13 +101,19 @@ impl LoadSampler {
         }
     }
 
+    /// Returns the recent rates. They are 0 during the first second.
+    pub(crate) fn rates(&self) -> RequestRates {
+        let samples = self.samples.lock().ignore_poison();
+        let (Some(first), Some(last)) = (samples.front(), samples.back()) else {
+            return RequestRates::default();
+        };
+        RequestRates::between(first.totals, last.totals, last.at - first.at)
+    }
+
     fn sample(&self) -> Sample {
-        let (grants, ids, refusals) = self.metrics.leases.counts();
         Sample {
             at: Instant::now(),
-            grants,
-            ids,
-            refusals,
+            totals: self.metrics.leases.totals(),
             requests: self.metrics.leases.requests().counts(),
             syncs: self.metrics.disk_syncs.counts(),
         }
@@ -144,6 +145,7 @@ mod tests {
         let load = sampler.load();
         assert_eq!((load.uptime_seconds, load.grants_per_second), (1, 1_000));
         assert_eq!((load.ids_per_second, load.refusals_per_second), (5_000, 1));
+        assert_eq!(sampler.rates().lease_errors.rounded(), 0);
         assert_eq!((load.p50_us, load.sync_us), (Some(200), None));
 
         for _ in 0..SAMPLES {

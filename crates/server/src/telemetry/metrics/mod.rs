@@ -11,6 +11,7 @@ mod load;
 mod process;
 mod protocols;
 mod raft;
+mod rates;
 mod timings;
 mod windows;
 
@@ -25,10 +26,11 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 pub(crate) use self::gauges::{GaugeSet, Label};
-pub(crate) use self::history::LoadHistory;
+pub(crate) use self::history::{ClusterLoad, LoadHistory};
 pub(crate) use self::leases::LeaseMetrics;
 pub(crate) use self::load::{Load, LoadSampler};
 pub(crate) use self::raft::RaftMetrics;
+pub(crate) use self::rates::RequestRates;
 pub(crate) use self::timings::Timings;
 pub(crate) use self::windows::{Loss, WindowMetrics};
 use super::warnings::Warnings;

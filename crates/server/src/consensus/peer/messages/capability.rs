@@ -14,6 +14,8 @@ pub(crate) enum Capability {
     Warnings,
     LeaderReport,
     HasGivenWay,
+    Rates,
+    ElectionAge,
 }
 
 /// The major and minor number of a release.
@@ -28,6 +30,7 @@ impl Capability {
             Self::Connectivity => (0, 8),
             Self::Warnings | Self::LeaderReport => (0, 9),
             Self::HasGivenWay => (0, 10),
+            Self::Rates | Self::ElectionAge => (0, 11),
         }
     }
 
@@ -77,5 +80,9 @@ mod tests {
         assert_eq!(lacking(Capability::Warnings), released[..8]);
         assert_eq!(lacking(Capability::LeaderReport), released[..8]);
         assert_eq!(lacking(Capability::HasGivenWay), released);
+        for capability in [Capability::Rates, Capability::ElectionAge] {
+            assert!(!capability.is_in("0.10.1"));
+            assert!(capability.is_in(env!("CARGO_PKG_VERSION")));
+        }
     }
 }

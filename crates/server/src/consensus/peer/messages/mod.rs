@@ -34,6 +34,7 @@ pub(crate) use self::status::{
 };
 use crate::formats::{LeadershipFormat, LogIdFormat, VoteFormat};
 use crate::table::{BatchResult, FeatureLevel};
+use crate::telemetry::metrics::RequestRates;
 use crate::telemetry::trace::Span;
 use crate::telemetry::warnings::Warning;
 use crate::types::{Member, NodeId, SentinelAddresses, TypeConfig};
@@ -130,6 +131,13 @@ pub(crate) enum Call {
     /// Asks whether the peer has recently given way as a leader that could not commit. Requires
     /// [`Capability::HasGivenWay`].
     HasGivenWay,
+    /// Requests the peer's request rates. Requires [`Capability::Rates`].
+    Rates,
+    /// Asks a leader for the time since its election. Requires [`Capability::ElectionAge`].
+    ElectionAge {
+        /// The term of that election.
+        term: u64,
+    },
 }
 
 /// The reply to a [`Call`].
@@ -188,6 +196,14 @@ pub(crate) enum Reply {
     LeaderReport(LeaderReport),
     /// Reply to [`Call::HasGivenWay`].
     HasGivenWay(bool),
+    /// Reply to [`Call::Rates`].
+    Rates(RequestRates),
+    /// Reply to [`Call::ElectionAge`].
+    ElectionAge {
+        /// The time in milliseconds, or `None` unless that term is the last that the peer has won
+        /// since it started.
+        age_ms: Option<u64>,
+    },
 }
 
 /// The result of a forwarded batch.

@@ -25,6 +25,11 @@ impl RequestLine {
             client,
         }
     }
+
+    /// Returns whether the request is for one of the lease routes, even with an invalid name.
+    pub(super) fn is_lease(&self) -> bool {
+        self.method == Method::POST && self.uri.path().ends_with("/leases")
+    }
 }
 
 impl ErrorLog {

@@ -243,6 +243,9 @@ impl Shared {
         let api = &self.api;
         if let Some(ProblemExtension { code, mut problem }) = response.extensions_mut().remove() {
             api.handle().record_refusal(code, Protocol::Http);
+            if request.is_lease() {
+                api.handle().record_lease_error();
+            }
             if let Some(id) = &request_id {
                 problem.request_id = id.text();
                 *response.body_mut() = problem_body(&problem);

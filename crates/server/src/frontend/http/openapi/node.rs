@@ -82,7 +82,7 @@ fn common_errors(operation: &Operation, permission: Permission) -> Vec<ProblemCo
         Overloaded,
     ];
     if permission != Permission::Nothing {
-        codes.extend([Unauthenticated, Quota, Starting]);
+        codes.extend([Unauthenticated, Quota, NoLeader, Starting]);
     }
     if !matches!(permission, Permission::Nothing | Permission::Token) {
         codes.push(Denied);
@@ -92,7 +92,7 @@ fn common_errors(operation: &Operation, permission: Permission) -> Vec<ProblemCo
     }
     // An operation with a timeout contacts the cluster.
     if operation.options.contains(&"timeout") {
-        codes.extend([InvalidQuery, NoLeader, DiskStuck, Starting]);
+        codes.extend([InvalidQuery, DiskStuck]);
     }
     if operation.method != GET {
         codes.extend([InvalidKey, InvalidBody, UnsupportedMediaType, BodyTooLarge]);

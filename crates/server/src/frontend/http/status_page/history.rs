@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
-use crate::telemetry::metrics::Load;
+use crate::telemetry::metrics::ClusterLoad;
 
 /// The response to `GET /v1/cluster/history`.
 #[derive(Debug, Serialize)]
@@ -30,6 +30,10 @@ struct SampleBody {
     ids_per_second: u64,
     /// The requests per second that were rejected or failed.
     refusals_per_second: u64,
+    /// The ranges granted per second, without rounding.
+    exact_grants_per_second: f64,
+    /// The leases per second that were rejected or failed, without rounding.
+    lease_errors_per_second: f64,
     /// The highest median lease latency of any member, in milliseconds. Null without leases.
     p50_ms: Option<f64>,
     /// The highest 99th percentile of lease latency of any member, in milliseconds.
@@ -45,13 +49,15 @@ pub(crate) async fn show(State(api): State<Api>) -> Result<Json<HistoryBody>, Ap
     Ok(Json(HistoryBody { samples }))
 }
 
-fn describe((age, load): (Duration, Load)) -> SampleBody {
+fn describe((age, load): (Duration, ClusterLoad)) -> SampleBody {
     let millis = |micros| Duration::from_micros(micros).as_secs_f64() * 1_000.0;
     SampleBody {
         age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
-        grants_per_second: load.grants_per_second,
-        ids_per_second: load.ids_per_second,
-        refusals_per_second: load.refusals_per_second,
+        grants_per_second: load.rates.grants.rounded(),
+        ids_per_second: load.rates.ids.rounded(),
+        refusals_per_second: load.rates.refusals.rounded(),
+        exact_grants_per_second: load.rates.grants.exact(),
+        lease_errors_per_second: load.rates.lease_errors.exact(),
         p50_ms: load.p50_us.map(millis),
         p99_ms: load.p99_us.map(millis),
         sync_ms: load.sync_us.map(millis),

@@ -1,0 +1,36 @@
+//! Collects the members' request rates, which their status has only as whole numbers.
+
+use highwater_common::sync::IgnorePoison as _;
+use tokio::time::Instant;
+
+use super::Monitor;
+use crate::consensus::peer::messages::{Call, Capability, ClusterView, NodeStatus, Reply};
+use crate::telemetry::metrics::RequestRates;
+use crate::types::NodeId;
+
+impl Monitor {
+    /// Returns this node's current rates, or another member's at the latest poll. If that poll has
+    /// none, estimates them from the member's `status`.
+    pub(crate) fn rates_of(&self, id: NodeId, status: &NodeStatus) -> RequestRates {
+        if id == self.handle.node() {
+            return self.recent.rates();
+        }
+        let polled = self.peer_rates.lock().ignore_poison().get(&id).copied();
+        polled.unwrap_or_else(|| RequestRates::estimate(status.load))
+    }
+
+    /// Queries the rates of the other members that replied to a poll, and extends the load history.
+    pub(super) async fn collect_rates(&self, polled: &ClusterView, deadline: Instant) {
+        let replies = self.call_members(polled, Capability::Rates, Call::Rates, deadline);
+        let rates = replies.await.filter_map(|(id, reply)| match reply {
+            Reply::Rates(rates) => Some((id, rates)),
+            _ => None,
+        });
+        *self.peer_rates.lock().ignore_poison() = rates.collect();
+        let loads = polled.members.iter().filter_map(|(id, member)| {
+            let status = member.status.as_ref()?;
+            Some((status.load, self.rates_of(*id, status)))
+        });
+        self.history.record(loads);
+    }
+}
