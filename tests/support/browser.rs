@@ -22,7 +22,7 @@ const ARGUMENTS: [&str; 8] = [
     "--no-first-run",
     "--remote-debugging-pipe",
     // Names for the tests' own servers. No other name resolves.
-    "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
+    "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.*, EXCLUDE localhost",
     "--no-proxy-server",
 ];
 
@@ -146,6 +146,28 @@ impl Page {
         })
         .await
     }
+}
+
+/// Waits until the status page marks its data as stale. Asserts that the title and every card have
+/// the time in the badge, and that no verdict remains. Returns the badge.
+pub(crate) async fn wait_until_stale(page: &mut Page) -> String {
+    let badge = page
+        .wait_for("#health", |text| text.starts_with("Stale since "))
+        .await;
+    let since = badge.strip_prefix("Stale since ").unwrap();
+    assert_eq!(
+        page.run("document.title").await,
+        format!("{badge} – Highwater")
+    );
+    for card in ["#leader", "#loss", "#end", "#disk"] {
+        assert_eq!(page.text(&format!("{card} .answer")).await, "Stale");
+        let detail = page.text(&format!("{card} .detail")).await;
+        assert_eq!(detail, format!("Not updated since {since}."));
+    }
+    assert_eq!(page.run("document.querySelectorAll('.ok').length").await, 0);
+    assert_eq!(page.text("#outage").await, "");
+    assert_eq!(page.text("#problems").await, "");
+    badge
 }
 
 fn is_error_or_warning(output: &Value) -> bool {

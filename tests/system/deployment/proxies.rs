@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::hosts::block;
 use crate::support::agent::Agent;
-use crate::support::browser::Page;
+use crate::support::browser::{Page, wait_until_stale};
 use crate::support::cluster::{self, WAIT_TIMEOUT, create_sequence, program, send};
 use crate::support::manual::read_page;
 use crate::support::node::{
@@ -294,6 +294,38 @@ async fn status_page_works_under_a_path_prefix() {
         drop(proxy);
         page.wait_for("#trouble", |text| text == "The proxy is not responding.")
             .await;
+        wait_until_stale(&mut page).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs nginx and HAProxy: run scripts/test-release"]
+async fn status_page_is_stale_while_the_proxy_reaches_no_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let settings = ["--allowed-origin", "http://ids.test"];
+    let mut cluster = start_cluster(directory.path(), ClusterSize::Three, &settings).await;
+    let nginx = Proxy::nginx(directory.path(), &cluster.urls()).await;
+    let haproxy = Proxy::haproxy(directory.path(), &cluster.urls()).await;
+    let mut pages = Vec::new();
+    for (proxy, status) in [(&nginx, 502), (&haproxy, 503)] {
+        let mut page = Page::open(&proxy.url().replace("127.0.0.1", "ids.test")).await;
+        page.wait_for("#health", |text| text == "Healthy").await;
+        pages.push((page, format!("The proxy returned HTTP {status}.")));
+    }
+
+    cluster.kill(&[1, 2, 3]).await.unwrap();
+
+    for (page, cause) in &mut pages {
+        page.wait_for("#trouble", |text| text == cause).await;
+        wait_until_stale(page).await;
+    }
+
+    cluster.start(&[1, 2, 3]).unwrap();
+
+    for (page, _) in &mut pages {
+        page.wait_for("#health", |text| text == "Healthy").await;
+        page.wait_for("#end .answer", |text| text == "OK").await;
+        page.wait_for("#trouble", str::is_empty).await;
     }
 }
 

@@ -1,5 +1,9 @@
 //! Tests of the status page in a real browser, against a real cluster.
 
+mod figures;
+mod sign_in;
+mod stale;
+
 use highwater::RangeCount;
 use highwater_common::health::judge;
 use highwater_common::wire::ClusterStatusBody;
@@ -9,9 +13,7 @@ use tokio::task::JoinSet;
 use crate::support::backup::{run_restore, take_backup};
 use crate::support::browser::Page;
 use crate::support::cli::highwater;
-use crate::support::cluster::{
-    self, WAIT_TIMEOUT, create_sequence, program, send, three_nodes, three_nodes_with,
-};
+use crate::support::cluster::{self, WAIT_TIMEOUT, create_sequence, send, three_nodes};
 use crate::support::node::{Node, serve_args, wait_for, wait_until, wait_until_ready};
 
 #[tokio::test]
@@ -88,40 +90,6 @@ async fn page_shows_live_state_and_fails_over() {
         .await;
     page.wait_for("#leader .answer", |text| text.starts_with("Node"))
         .await;
-}
-
-#[tokio::test]
-#[ignore = "needs Chromium: run scripts/test-release"]
-async fn page_requires_token_and_keeps_it_only_in_tab() {
-    let directory = tempfile::tempdir().unwrap();
-    let file = directory.path().join("admin.token");
-    let asks_for_tokens = ["--admin-token-file", file.to_str().unwrap()];
-    let cluster = three_nodes_with(directory.path(), program(), &asks_for_tokens).await;
-    let token = std::fs::read_to_string(&file).unwrap();
-
-    let mut page = Page::open(&cluster.urls()[0]).await;
-    page.wait_for("#token-form", |text| text.contains("requires a token"))
-        .await;
-    assert_eq!(page.text("#cluster").await, "");
-    let give = |token: &str| {
-        let value = format!("document.querySelector('#token').value = {token:?};");
-        format!("{value} document.querySelector('#token-form button').click()")
-    };
-    page.run(&give("hwt_wrong")).await;
-    page.wait_for("#token-rejected", |text| text.contains("invalid"))
-        .await;
-    page.run(&give(&token)).await;
-
-    page.wait_for("#leader .answer", |text| text.starts_with("Node"))
-        .await;
-    page.wait_for("#events", |text| text.contains("became leader"))
-        .await;
-    let elsewhere = "localStorage.length + document.cookie + location.hash + location.search";
-    assert_eq!(
-        page.run(elsewhere).await,
-        "0",
-        "the token must stay in the tab"
-    );
 }
 
 #[tokio::test]

@@ -10,8 +10,8 @@ const sum = (values) => values.reduce((total, value) => total + value, 0);
 const slowest = (values) => Math.max(...values);
 const CHARTS = [
     { title: "Leases per second", write: count, lines: [
-        { label: "granted", figure: "grants_per_second", of: sum },
-        { label: "errors", figure: "refusals_per_second", of: sum },
+        { label: "granted", figure: "exact_grants_per_second", of: sum },
+        { label: "errors", figure: "lease_errors_per_second", of: sum },
     ] },
     { title: "Lease latency (ms, slowest node)", write: milliseconds, lines: [
         { label: "p50", figure: "p50_ms", of: slowest },
@@ -22,6 +22,11 @@ const CHARTS = [
     ] },
 ];
 const COLOURS = ["first", "second"];
+
+// Adds the rates that a node of release 0.10 omits to a member or a sample, from the whole numbers that it reports.
+export function withRates(load) {
+    return { exact_grants_per_second: load.grants_per_second, lease_errors_per_second: load.refusals_per_second, ...load };
+}
 
 // Makes the charts in this place. What is returned adds a look at the cluster to all of them.
 // They start with the node's recorded samples.

@@ -4,6 +4,8 @@
 const ANSWER_TIME_MAX = 5_000;
 // A picture of another member's page either comes soon, or that member is no better.
 const PICTURE_TIME_MAX = 3_000;
+// A node sends these statuses only with a problem document.
+const PROXY_STATUSES = [502, 503, 504];
 // A reverse proxy may serve this page under a path prefix.
 export const PREFIX = location.pathname.replace(/\/+$/, "");
 // The browser forgets what is kept here with this tab, and shows it to this address only.
@@ -13,8 +15,9 @@ const TOKEN = `highwater-token${PREFIX}`;
 // The node answered, and refused.
 export class Refused extends Error {
     constructor(status, problem) {
-        super(problem.detail ?? `The node returned HTTP ${status}.`);
+        super(problem.detail ?? `the ${PROXY_STATUSES.includes(status) ? "proxy" : "server"} returned HTTP ${status}`);
         this.status = status;
+        this.code = problem.code;
     }
 }
 
@@ -26,9 +29,10 @@ export function hasToken() {
     return sessionStorage.getItem(TOKEN) !== null;
 }
 
+// Retries once if there is no response, because one slow or lost response does not show a failure.
 export async function ask(path) {
-    const answer = await request(path, {}, AbortSignal.timeout(ANSWER_TIME_MAX));
-    return answer.json();
+    const attempt = async () => (await request(path, {}, AbortSignal.timeout(ANSWER_TIME_MAX))).json();
+    return attempt().catch((error) => error instanceof Refused ? Promise.reject(error) : attempt());
 }
 
 // All events after the one with this id, and each new one, until the node ends the stream. EventSource could not show a token.
@@ -55,6 +59,11 @@ function field(line) {
 
 async function request(path, headers, signal) {
     const token = sessionStorage.getItem(TOKEN);
+    // `fetch` rejects most such characters with the same error as for a node that is down.
+    if (/[^ -~]/.test(token ?? "")) {
+        const detail = "the token has an invalid character, such as a curly quote or an invisible space; copy only the token";
+        throw new Refused(401, { code: "unauthenticated", detail });
+    }
     const shown = token ? { Authorization: `Bearer ${token}` } : {};
     const answer = await fetch(`.${path}`, { headers: { ...headers, ...shown }, cache: "no-store", signal });
     if (!answer.ok) {
@@ -63,16 +72,38 @@ async function request(path, headers, signal) {
     return answer;
 }
 
-// The address of a member's page.
+// The address of a member's page, or null if it is unknown.
 export function pageOf(member, members, own) {
-    const { protocol, port } = location;
-    const url = new URL(`${protocol}//${member.api}/`);
-    const ownApi = members.find(({ id }) => id === own)?.api;
-    if (!PREFIX && ownApi && new URL(`${protocol}//${ownApi}/`).port !== port) {
-        // This page is at an address for administrators. Theirs are usually at the same port.
-        url.port = port;
+    const apiOf = ({ api }) => new URL(`${location.protocol}//${api}/`);
+    const url = apiOf(member);
+    const ownMember = members.find(({ id }) => id === own);
+    if (PREFIX || !ownMember || apiOf(ownMember).port === location.port) {
+        return url;
     }
-    return url;
+    if (member.id === own) {
+        return new URL("/", location);
+    }
+    // This page is at an address for administrators. Theirs are usually at the same port.
+    url.port = location.port;
+    // Members on one host cannot share that port.
+    const sharesHost = members.some((other) => other !== member && apiOf(other).hostname === url.hostname);
+    return sharesHost ? null : Object.assign(url, { isGuess: true });
+}
+
+// Whether each guessed address has served a page.
+const guesses = new Map();
+
+// Returns the link to a member's page, or undefined. A guessed address is tested once, while its member is reachable.
+export function linkTo(member, members, own) {
+    const page = pageOf(member, members, own);
+    if (!page?.isGuess) {
+        return page?.href;
+    }
+    if (member.reachable && !guesses.has(page.href)) {
+        guesses.set(page.href, false);
+        firstThere([page]).then(() => guesses.set(page.href, true), () => {});
+    }
+    return guesses.get(page.href) ? page.href : undefined;
 }
 
 // The first of these pages that is there. No browser lets a page read another address, but it tells whether a picture came.

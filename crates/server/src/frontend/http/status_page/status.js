@@ -1,28 +1,30 @@
 // The status page: looks at the cluster through the node that it came from, and goes on with another one when that is gone.
 
-import { charts } from "./charts.js";
-import { PREFIX, Refused, ask, events, firstThere, hasToken, keepToken, pageOf } from "./node.js";
+import { charts, withRates } from "./charts.js";
+import { PREFIX, Refused, ask, events, firstThere, hasToken, keepToken, linkTo, pageOf } from "./node.js";
 import * as summary from "./summary.js";
 import { ROWS_MAX, byEnd, showEvent, showMembers, showSequences } from "./tables.js";
+import { moment } from "./words.js";
 
 const LOOK_INTERVAL = 2_000;
 // Lists are large and change slowly.
 const LIST_INTERVAL = 5_000;
 const LIST_LIMIT = 1_000;
-// A node that was silent for so many looks is given up.
-const SILENT_LOOKS_MAX = 2;
+// The error codes that another token can fix.
+const TOKEN_CODES = ["unauthenticated", "denied"];
 
 const find = (selector) => document.querySelector(selector);
 // What another member's page goes on with.
 const state = new URLSearchParams(location.hash.slice(1));
-const seen = { cluster: null, samples: null, events: [], silent: 0 };
+const seen = { cluster: null, samples: null, events: [], clusterAt: null, listAt: null, end: summary.stale(null), isStale: false };
 // What is wrong, by what found it.
 const troubles = new Map();
 let addToCharts = null;
 
 function say(who, what) {
     troubles.set(who, what);
-    const trouble = [...troubles.values()].find(Boolean) ?? "";
+    // The other messages describe a status that is stale.
+    const trouble = (seen.isStale ? troubles.get(look) : [...troubles.values()].find(Boolean)) ?? "";
     const place = find("#trouble");
     place.hidden = !trouble;
     if (place.textContent !== trouble) {
@@ -53,7 +55,11 @@ function showState(selector, state, text) {
 
 function showCluster(cluster) {
     seen.cluster = cluster;
+    seen.clusterAt = new Date();
+    seen.isStale = false;
     find("#cluster").hidden = false;
+    find("#cluster").classList.remove("stale");
+    find("#token-form").hidden = true;
     find("#seen").textContent = `Cluster ${cluster.cluster.slice(0, 8)} · Connected to node ${cluster.node} · Updated ${new Date().toLocaleTimeString("en-GB")}`;
     const [level, health] = summary.health(cluster);
     document.title = level === "ok" ? "Highwater" : `${health} – Highwater`;
@@ -62,16 +68,47 @@ function showCluster(cluster) {
     showState("#problems", "warn", summary.problems(cluster));
     answer("leader", summary.leader(cluster, seen.events));
     answer("loss", summary.loss(cluster));
+    answer("end", seen.end);
     answer("disk", summary.disk(cluster));
-    showMembers(cluster, (member) => pageOf(member, cluster.members, cluster.node));
+    showMembers(cluster, (member) => linkTo(member, cluster.members, cluster.node));
     addToCharts ??= charts(find(".charts"), seen.samples);
     addToCharts(cluster);
 }
 
+// Replaces every verdict, because the latest status request has failed.
+function showStale() {
+    seen.isStale = true;
+    if (!seen.cluster) {
+        find("#seen").textContent = "Not connected";
+        return;
+    }
+    const { cluster, node } = seen.cluster;
+    const since = moment(seen.clusterAt);
+    document.title = `Stale since ${since} – Highwater`;
+    find("#seen").textContent = `Cluster ${cluster.slice(0, 8)} · Last connected to node ${node}`;
+    find("#cluster").classList.add("stale");
+    showState("#health", "bad", `Stale since ${since}`);
+    showState("#outage", "bad", "");
+    showState("#problems", "warn", "");
+    for (const id of ["leader", "loss", "end", "disk"]) {
+        answer(id, summary.stale(seen.clusterAt));
+    }
+}
+
+// Shows the card on the sequences, which come from a request of their own.
+function showEnd(card) {
+    seen.end = card;
+    find("#sequences").closest("section").classList.toggle("stale", card[0] === "stale");
+    if (!seen.isStale) {
+        answer("end", card);
+    }
+}
+
 async function look() {
-    seen.samples ??= (await ask("/v1/cluster/history")).samples;
-    showCluster(await ask("/v1/cluster"));
-    seen.silent = 0;
+    seen.samples ??= (await ask("/v1/cluster/history")).samples.map(withRates);
+    const cluster = await ask("/v1/cluster");
+    const ratesOf = ({ id }) => cluster.rates?.find(({ node }) => node === id);
+    showCluster({ ...cluster, members: cluster.members.map((member) => withRates({ ...member, ...ratesOf(member) })) });
     const { members, node } = seen.cluster;
     const gone = members.find((member) => `${member.id}` === state.get("from") && summary.isUnreachable(member, seen.cluster));
     say(goOn, gone ? `Node ${gone.id} stopped responding, so this page switched to node ${node}.` : "");
@@ -82,11 +119,14 @@ async function look() {
 
 async function list() {
     const all = await ranked({});
-    answer("end", summary.end(all.sequences.filter(({ retired }) => !retired)));
+    seen.listAt = new Date();
+    showEnd(summary.end(all.sequences.filter(({ retired }) => !retired)));
     const begin = state.get("find") ?? "";
     const found = begin ? await ranked({ prefix: begin }).catch(nothingFound) : all;
-    showSequences(found.sequences);
-    find("#more").textContent = more(found);
+    // No longer prefix could find the sequence with exactly this name, so it comes first.
+    const isMatch = ({ sequence }) => sequence === begin;
+    showSequences(found.sequences.sort((one, other) => isMatch(other) - isMatch(one)));
+    find("#more").textContent = more(found, found.sequences.some(isMatch));
 }
 
 // Returns the first page of the matching sequences, sorted. If more match, it adds those that the node ranks
@@ -110,12 +150,13 @@ function nothingFound(error) {
     throw error;
 }
 
-function more({ sequences, next }) {
+function more({ sequences, next }, hasMatch) {
+    const which = `${hasMatch ? "the exact match, and those" : "those"} closest to exhaustion`;
     if (next !== null) {
-        return `Showing the ${ROWS_MAX} of more than ${LIST_LIMIT.toLocaleString("en")} sequences that are closest to exhaustion. Filter by prefix to find others.`;
+        return `Showing ${ROWS_MAX} of more than ${LIST_LIMIT.toLocaleString("en")} sequences: ${which}. Filter by prefix to find others.`;
     }
     const [shown, there] = [find("#sequences").rows.length, sequences.length];
-    return there === 0 ? "No sequences found." : shown < there ? `Showing the ${shown} of ${there} sequences that are closest to exhaustion.` : "";
+    return there === 0 ? "No sequences found." : shown < there ? `Showing ${shown} of ${there} sequences: ${which}.` : "";
 }
 
 // What changes is seen without it, too, only later.
@@ -131,7 +172,7 @@ async function watch() {
 // Asks at once, once what is being asked is answered.
 let nudge = () => {};
 
-async function every(interval, work) {
+async function every(interval, work, failed) {
     for (;;) {
         const pause = new Promise((next) => {
             setTimeout(next, interval);
@@ -139,45 +180,53 @@ async function every(interval, work) {
                 nudge = next;
             }
         });
-        await work().then(() => say(work, ""), (error) => failed(work, error));
+        await work().then(() => say(work, ""), failed);
         await pause;
     }
 }
 
-async function failed(work, error) {
-    if (error instanceof Refused) {
-        const needsToken = error.status === 401 || error.status === 403 && hasToken();
-        find("#token-form").hidden &&= !needsToken;
-        find("#token-rejected").hidden &&= !(needsToken && hasToken());
-        say(work, needsToken || work === watch ? "" : error.message);
-        return;
-    }
-    seen.silent += 1;
-    if (SILENT_LOOKS_MAX <= seen.silent) {
+function listFailed(error) {
+    showEnd(summary.stale(seen.listAt));
+    say(list, error instanceof Refused && !TOKEN_CODES.includes(error.code) ? `Cannot list the sequences: ${error.message}.` : "");
+}
+
+async function lookFailed(error) {
+    showStale();
+    const needsToken = TOKEN_CODES.includes(error.code);
+    // A node cannot always tell that the token is the cause, so any of its errors shows the form.
+    // A token that has worked is not the cause if no node responds.
+    const isTokenSuspect = hasToken() && (typeof error.code === "string" || !seen.cluster);
+    find("#token-form").hidden = !needsToken && !isTokenSuspect;
+    showState("#token-rejected", "bad", needsToken && hasToken() ? summary.sentence(error) : "");
+    const cause = error instanceof Refused ? summary.sentence(error) : silence();
+    say(look, [switched(), needsToken ? "" : cause].filter(Boolean).join(" "));
+    if (!(error instanceof Refused) && !PREFIX && seen.cluster) {
         await goOn();
     }
 }
 
-async function goOn() {
-    showState("#health", "bad", "Disconnected");
+// Names only the address that has failed, because the other nodes may be running out of this browser's reach.
+function silence() {
     if (PREFIX) {
-        say(goOn, "The proxy is not responding.");
-        return;
+        return "The proxy is not responding.";
     }
-    if (!seen.cluster) {
-        say(goOn, "This node is not responding.");
-        return;
-    }
+    return seen.cluster ? `Node ${seen.cluster.node} is not responding.` : "This node is not responding.";
+}
+
+// Explains a switch to this node until its first status arrives. A token is not carried to another address.
+function switched() {
+    const from = state.get("from") ?? "";
+    return !seen.cluster && /^\d+$/.test(from) ? `Node ${from} stopped responding, so this page switched to another node.` : "";
+}
+
+async function goOn() {
     const { members, node } = seen.cluster;
-    say(goOn, `Node ${node} is not responding. Trying the other nodes…`);
     const others = members.filter(({ id }) => id !== node);
-    const next = await firstThere(others.map((member) => pageOf(member, members, node))).catch(() => null);
+    const next = await firstThere(others.map((member) => pageOf(member, members, node)).filter(Boolean)).catch(() => null);
     if (next) {
         state.set("from", node);
         next.hash = state;
         location.replace(next);
-    } else {
-        say(goOn, "No node is responding. The data below is out of date.");
     }
 }
 
@@ -185,13 +234,13 @@ find("#find").value = state.get("find") ?? "";
 find("#find").addEventListener("input", ({ target }) => {
     state.set("find", target.value.trim());
     history.replaceState(null, "", `#${state}`);
-    list().catch((error) => failed(list, error));
+    list().catch(listFailed);
 });
 find("#token-form").addEventListener("submit", (submitted) => {
     submitted.preventDefault();
     keepToken(find("#token").value);
     location.reload();
 });
-every(LOOK_INTERVAL, look);
-every(LIST_INTERVAL, list);
-every(LOOK_INTERVAL, watch);
+every(LOOK_INTERVAL, look, lookFailed);
+every(LIST_INTERVAL, list, listFailed);
+every(LOOK_INTERVAL, watch, () => {});

@@ -1,6 +1,6 @@
 // What an operator wants to know first, in words: each question gives an answer, a detail, and whether that is well.
 
-import { count, duration, exact, milliseconds, percent } from "./words.js";
+import { count, duration, exact, milliseconds, moment, percent } from "./words.js";
 
 const DAY = 86_400;
 // A sync is a part of every grant, and grants have some milliseconds.
@@ -19,7 +19,8 @@ const OUTAGES = { restore_wait: "Waiting for hosts", quorum_lost: "Quorum lost",
 const shortened = (name) => name.length <= 32 ? name : `${name.slice(0, 20)}…${name.slice(-8)}`;
 const nodes = (members) => `${members.length === 1 ? "Node" : "Nodes"} ${members.map(({ id }) => id).join(", ")}`;
 
-const sentences = (problems) => problems.map(({ message }) => `${message.charAt(0).toUpperCase()}${message.slice(1)}.`);
+export const sentence = ({ message }) => `${message.charAt(0).toUpperCase()}${message.slice(1)}.`;
+const sentences = (problems) => problems.map(sentence);
 
 // The node decides the cluster's health, and this page only displays it. A node before 0.10.0 sends no `health`.
 function problemsOf({ health }, kind) {
@@ -60,6 +61,11 @@ export function health({ health }) {
     }
 }
 
+// Returns the card for data that was last received at `since`, which is null if it never was.
+export function stale(since) {
+    return since ? ["stale", "Stale", `Not updated since ${moment(since)}.`] : ["stale", "Unknown", ""];
+}
+
 export function leader(cluster, events) {
     const { leader, term, members } = cluster;
     if (leader === null || isQuorumLost(cluster)) {
@@ -67,7 +73,7 @@ export function leader(cluster, events) {
     }
     const api = members.find(({ id }) => id === leader)?.api;
     const elected = events.find(({ event, term: since }) => event === "leader" && since === term);
-    const since = elected ? ` since ${new Date(elected.at).toLocaleTimeString("en-GB")}` : "";
+    const since = elected ? ` since ${moment(new Date(elected.at))}` : "";
     return [cluster.health ? "ok" : "", `Node ${leader}`, `${api}, term ${term}${since}`];
 }
 
@@ -108,9 +114,14 @@ export function followsClock({ time, ahead_ms: ahead }) {
     return time !== undefined && ahead < AHEAD_MS;
 }
 
+// Such a sequence may still grant ids. Only the leader knows how many of the reserved ones are free.
+export function isFullyReserved({ remaining, cache }) {
+    return Number(remaining) === 0 && cache > 0;
+}
+
 // Of these sequences, sorted by what ends first.
 export function end(sequences) {
-    const ended = sequences.filter(({ remaining }) => Number(remaining) === 0);
+    const ended = sequences.filter((sequence) => Number(sequence.remaining) === 0 && !isFullyReserved(sequence));
     if (0 < ended.length) {
         const others = ended.length === 1 ? "" : ` and ${ended.length - 1} more`;
         return ["bad", `${exact(ended.length)} exhausted`, `Leases fail for ${shortened(ended[0].sequence)}${others}.`];
@@ -118,6 +129,9 @@ export function end(sequences) {
     const first = sequences.find(urgency) ?? sequences[0];
     if (!first) {
         return ["", "No sequences", "Create one with: highwater sequence create NAME"];
+    }
+    if (isFullyReserved(first)) {
+        return ["bad", "Fully reserved", `${shortened(first.sequence)} has no ids beyond the leader's cache.`];
     }
     const [state, seconds] = [urgency(first), first.exhausted_in_seconds ?? Infinity];
     const used = `${shortened(first.sequence)} is ${percent(first)} used`;

@@ -1,6 +1,6 @@
 // The tables and the list of events. What did not change is not written again, so that a selected text stays selected.
 
-import { followsClock, happened, isQuorumLost, isSlow, isUnreachable, urgency } from "./summary.js";
+import { followsClock, happened, isFullyReserved, isQuorumLost, isSlow, isUnreachable, urgency } from "./summary.js";
 import { count, duration, endDate, exact, layout, milliseconds, percent } from "./words.js";
 
 export const ROWS_MAX = 100;
@@ -9,14 +9,14 @@ const HORIZON_SECONDS = 100 * 365 * 86_400;
 const P99_MS_SLOW = 1_000;
 const ROLES = { leader: "Leader", follower: "Follower", learner: "Learner" };
 
-export function showMembers(cluster, pageOf) {
+export function showMembers(cluster, linkTo) {
     fill(document.querySelector("#members"), cluster.members.map((member) => [
-        { text: `Node ${member.id}`, small: member.api, link: pageOf(member).href },
+        { text: `Node ${member.id}`, small: member.api, link: linkTo(member) },
         role(member, cluster),
         number(isUnreachable(member, cluster) ? "–" : exact(member.lag)),
         disk(member),
         number(milliseconds(member.sync_ms)),
-        rate(member.grants_per_second),
+        rate(member.exact_grants_per_second),
         number(milliseconds(member.p99_ms), P99_MS_SLOW <= member.p99_ms ? "warn" : ""),
         number(duration(member.uptime_seconds)),
         { text: member.version ?? "–", small: member.insecure ? "--insecure" : "" },
@@ -71,7 +71,7 @@ function rate(value) {
 
 function timeLeft(sequence) {
     if (sequence.retired || Number(sequence.remaining) === 0) {
-        return number(sequence.retired ? "–" : "Exhausted");
+        return number(sequence.retired ? "–" : isFullyReserved(sequence) ? "Fully reserved" : "Exhausted");
     }
     if (!sequence.time) {
         return number(duration(sequence.exhausted_in_seconds));

@@ -52,6 +52,13 @@ export function endDate({ time, max_value: max }) {
     return end.getUTCFullYear() <= 9999 ? end.toISOString().slice(0, 10) : "after 9999";
 }
 
+// Formats a time, with its date unless that is today.
+export function moment(at) {
+    const isToday = at.toDateString() === new Date().toDateString();
+    const time = at.toLocaleTimeString("en-GB");
+    return isToday ? time : `${at.toLocaleDateString("en", { month: "short", day: "numeric" })}, ${time}`;
+}
+
 // Two units while the first is small: "2 hours 33 min".
 export function duration(seconds) {
     if (!Number.isFinite(seconds)) {
