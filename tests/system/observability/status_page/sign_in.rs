@@ -21,20 +21,22 @@ async fn start_cluster(directory: &Path) -> (LocalCluster, String) {
     (cluster, token.trim().to_owned())
 }
 
-/// Runs `highwater token` as the admin, and returns its output.
-fn manage_tokens(cluster: &LocalCluster, arguments: &[&str]) -> String {
-    let file = cluster.directory().join("admin.token");
-    let url = cluster.url(1).unwrap();
-    let connect = ["--url", &url, "--token-file", file.to_str().unwrap()];
-    let output = highwater(&[&["token"], arguments, &connect].concat());
-    assert_eq!(output.exit, 0, "{}", output.err);
-    output.out
-}
-
 fn create_token(cluster: &LocalCluster, name: &str, scope: &str) -> String {
+    let admin = cluster.directory().join("admin.token");
+    let url = cluster.url(1).unwrap();
+    let connect = ["--url", &url, "--token-file", admin.to_str().unwrap()];
     let file = cluster.directory().join(name);
-    let out = file.to_str().unwrap();
-    manage_tokens(cluster, &["create", name, "--scope", scope, "--out", out]);
+    let create = [
+        "token",
+        "create",
+        name,
+        "--scope",
+        scope,
+        "--out",
+        file.to_str().unwrap(),
+    ];
+    let output = highwater(&[&create[..], &connect].concat());
+    assert_eq!(output.exit, 0, "{}", output.err);
     std::fs::read_to_string(file).unwrap()
 }
 
@@ -102,7 +104,10 @@ async fn revoked_token_makes_the_page_stale() {
     sign_in(&mut page, &create_token(&cluster, "reader", "read")).await;
     page.wait_for("#health", |text| text == "Healthy").await;
 
-    manage_tokens(&cluster, &["revoke", "reader"]);
+    let reader = format!("{}/v1/tokens/reader", cluster.urls()[0]);
+    let authorization = format!("Authorization: Bearer {admin}");
+    let revoked = send("DELETE", &reader, "", &[&authorization]).await;
+    assert_eq!(revoked.status, 200, "{}", revoked.text);
     cluster.kill(&[3]).await.unwrap();
 
     page.wait_for("#token-rejected", |text| text == UNKNOWN)
