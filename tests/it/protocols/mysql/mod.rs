@@ -1,4 +1,5 @@
 //! The MySQL front end.
 
 mod counter_rows;
+mod definitions;
 pub(super) mod packets;

@@ -113,6 +113,11 @@ impl Client {
         self.command(EXECUTE, body).await.receive_insert_id().await
     }
 
+    /// Runs a statement that must succeed without a result.
+    pub(super) async fn execute(&mut self, statement: &str) {
+        self.command(QUERY, statement).await.expect_ok().await;
+    }
+
     /// Runs a statement. Returns an insert id below 251, or the error's message.
     pub(super) async fn insert_id(&mut self, statement: &str) -> Result<u8, String> {
         self.command(QUERY, statement).await;

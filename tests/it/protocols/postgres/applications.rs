@@ -99,6 +99,26 @@ async fn next_value_is_a_whole_increment_above_every_value_that_was_in_use() {
 }
 
 #[tokio::test]
+async fn only_an_explicit_create_continues_a_retired_sequence() {
+    let server = Server::start(&[]).await;
+    let create = "CREATE SEQUENCE IF NOT EXISTS s";
+
+    expect(
+        &mut Wire::highwater(&server).await,
+        &[
+            (&format!("{create}; SELECT nextval('s')"), "D(1)"),
+            (&format!("{create}; SELECT nextval('s')"), "D(2)"),
+            (&format!("DROP SEQUENCE s; {create}"), "N(42P07)"),
+            (&format!("{create} INCREMENT 50"), "N(42P07)"),
+            ("CREATE SEQUENCE IF NOT EXISTS public.s", "N(42P07)"),
+            ("SELECT nextval('s')", "E(42P01)"),
+            ("CREATE SEQUENCE s; SELECT nextval('s')", "D(3)"),
+        ],
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn mark_that_was_imported_with_the_default_schema_protects_every_spelling() {
     let server = Server::start(&[]).await;
     fs::write(

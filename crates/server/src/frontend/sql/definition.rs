@@ -119,13 +119,17 @@ impl Definition {
         }
     }
 
-    /// Runs the statement. `DROP` retires the sequence, so a later `CREATE` continues above its mark.
+    /// Runs the statement. `DROP` retires the sequence, so a later `CREATE` continues above its mark,
+    /// unless it has `IF NOT EXISTS`.
     pub(crate) async fn execute(&self, session: &ClientSession) -> Result<Defined, Failure> {
         let name = &self.name;
         // Applications run `CREATE … IF NOT EXISTS` at every start, with a token that only leases.
         let found = session.get(name).await?;
         let is_active = found.as_ref().is_some_and(|found| !found.retired);
+        let is_retired = found.as_ref().is_some_and(|found| found.retired);
         let result = match &self.action {
+            // The sequence may have been moved or merged, and would then repeat its successor's ids.
+            Action::Create(_) if self.is_conditional && is_retired => return Ok(Defined::Skipped),
             Action::Create(options) => self.run_create(session, options, found).await,
             _ if !is_active => Err(Failure::unknown_sequence(name)),
             Action::Alter(changes) => session.alter(name, changes.clone()).await.map(drop),
