@@ -10,6 +10,9 @@
 //! - A sequence that takes precedence is created. A choice that this can overturn is *provisional*,
 //!   and [`Service::confirm`] repeats it on a linearizable read after the grant. If it still holds,
 //!   every table that has the new sequence also has this grant.
+//!
+//! A MySQL row may use a fallback only while no row of its table has a sequence. A fallback is always
+//! provisional, so a stale table cannot hide such a sequence.
 
 mod conflict;
 mod fallback_log;
@@ -50,6 +53,8 @@ pub(crate) struct Row {
     /// The other names that the row may have used, such as the table's or the key's. A table in
     /// `--mysql-exact-rows` has none.
     pub(crate) fallbacks: Vec<SequenceName>,
+    /// `table:`, with which the own name of each row starts. `None` if that is not a valid name.
+    pub(crate) prefix: Option<SequenceName>,
     pub(crate) key_type: KeyType,
 }
 
@@ -77,6 +82,15 @@ pub(crate) struct Choice {
     /// The highest position among the counter's other names.
     floor: Option<Floor>,
     is_provisional: bool,
+}
+
+/// The names of a counter according to one table.
+#[derive(Debug)]
+struct Names {
+    /// The listed names, and for a counter row also their other letter cases.
+    all: Vec<SequenceName>,
+    /// Whether any row of the counter's MySQL table has a sequence of its own, or had one.
+    has_row_sequences: bool,
 }
 
 /// The highest id that a counter may have received under another name.
@@ -113,18 +127,16 @@ impl Spellings {
         listed
     }
 
-    /// Returns the listed names, and for a counter row also their other letter cases in the table.
-    fn names(&self, table: &Table) -> Vec<SequenceName> {
-        let mut names = self.listed();
-        if let Self::Row(_) = self {
-            let mut searched = BTreeSet::new();
-            for name in names.clone() {
-                if searched.insert(name.as_str().to_ascii_lowercase()) {
-                    names.extend(in_any_case(table, &name));
-                }
-            }
+    /// Looks up the counter's names.
+    fn names(&self, table: &Table) -> Names {
+        let listed = self.listed();
+        match self {
+            Self::Named(_) => Names {
+                all: listed,
+                has_row_sequences: false,
+            },
+            Self::Row(row) => row.search(table, &listed),
         }
-        names
     }
 
     /// Returns the counter's sequence, or the name that it would get, and any reason not to use it.
@@ -134,16 +146,16 @@ impl Spellings {
         has_rule: impl Fn(&SequenceName) -> bool,
     ) -> (Choice, Option<NameConflict>) {
         let names = self.names(table);
-        let name = match self.known_name(table, &names) {
+        let name = match self.known_name(table, &names.all) {
             Some(name) => name.clone(),
             None => self.new_name(has_rule),
         };
         let choice = Choice {
-            floor: highest_other(table, &names, &name),
+            floor: highest_other(table, &names.all, &name),
             is_provisional: self.can_be_overturned(table, &name),
             name,
         };
-        let conflict = self.conflict(table, &choice);
+        let conflict = self.conflict(table, &names, &choice);
         (choice, conflict)
     }
 
@@ -187,7 +199,7 @@ impl Spellings {
     }
 
     /// Returns the reason, if any, why the chosen sequence could repeat the counter's ids.
-    fn conflict(&self, table: &Table, choice: &Choice) -> Option<NameConflict> {
+    fn conflict(&self, table: &Table, names: &Names, choice: &Choice) -> Option<NameConflict> {
         // The state machine rejects the lease with its own error.
         if table.is_purged(&choice.name) {
             return None;
@@ -199,6 +211,13 @@ impl Spellings {
         {
             let name = self.own().clone();
             return Some(NameConflict::BothActive { name, other });
+        }
+        // The table has one counter per row, so the import has probably missed this one.
+        if let Self::Row(row) = self
+            && names.has_row_sequences
+            && let Some(conflict) = row.borrowing(table, choice)
+        {
+            return Some(conflict);
         }
         choice.behind(position(table, &choice.name))
     }
@@ -214,6 +233,66 @@ impl Spellings {
 }
 
 impl Row {
+    /// Finds the other letter cases of the listed names.
+    ///
+    /// Every lease comes here. The search for the row's own names passes through its table's prefix,
+    /// so it finds the other rows without a further lookup.
+    fn search(&self, table: &Table, listed: &[SequenceName]) -> Names {
+        let alias = self.prefix.as_ref().and_then(source::alias);
+        let prefixes = self.prefix.iter().chain(&alias);
+        let prefixes = Vec::from_iter(prefixes.map(|prefix| (prefix, in_any_case(table, prefix))));
+        let mut all = listed.to_vec();
+        let mut searched = BTreeSet::new();
+        for name in listed {
+            if !searched.insert(name.as_str().to_ascii_lowercase()) {
+                continue;
+            }
+            let with_prefix = prefixes.iter().find_map(|(prefix, spellings)| {
+                let key = name.as_str().strip_prefix(prefix.as_str())?;
+                Some(followed_by(table, spellings.clone(), key))
+            });
+            all.extend(with_prefix.unwrap_or_else(|| in_any_case(table, name)));
+        }
+        Names {
+            all,
+            has_row_sequences: prefixes.iter().any(|(_, found)| !found.is_empty()),
+        }
+    }
+
+    /// Returns whether the name has both the row's table and its key.
+    fn is_own(&self, name: &SequenceName) -> bool {
+        let is_name = |own: &SequenceName| own.as_str().eq_ignore_ascii_case(name.as_str());
+        if is_name(&self.own) || is_name(&self.unpadded) {
+            return true;
+        }
+        source::alias(&self.own).is_some_and(|alias| is_name(&alias))
+    }
+
+    /// Returns the conflict if the row would take its ids from a fallback. It has the highest mark
+    /// that the row may have reached.
+    fn borrowing(&self, table: &Table, choice: &Choice) -> Option<NameConflict> {
+        if self.is_own(&choice.name) {
+            return None;
+        }
+        // The state machine rejects the lease with its own error.
+        if table.get(&choice.name).is_some_and(|found| found.retired) {
+            return None;
+        }
+        let mut other = &choice.name;
+        let mut mark = position(table, other);
+        if let Some(floor) = &choice.floor
+            && mark < Some(floor.mark)
+        {
+            other = &floor.name;
+            mark = Some(floor.mark);
+        }
+        Some(NameConflict::RowWithoutSequence {
+            name: self.own.clone(),
+            other: other.clone(),
+            mark,
+        })
+    }
+
     /// Returns `table:key` if the row must use it instead of a fallback.
     fn name_with_key(&self, table: &Table, names: &[SequenceName]) -> Option<&SequenceName> {
         if is_active(table, &self.own) {
@@ -390,7 +469,8 @@ fn reject(
     };
     let caller = context.caller;
     caller.check_sequence(Permission::ReadSequence, &choice.name)?;
-    if let NameConflict::Behind { other, mark, .. } = &mut conflict
+    if let NameConflict::Behind { other, mark, .. }
+    | NameConflict::RowWithoutSequence { other, mark, .. } = &mut conflict
         && caller
             .check_sequence(Permission::ReadSequence, other)
             .is_err()
@@ -433,26 +513,42 @@ fn position(table: &Table, name: &SequenceName) -> Option<u64> {
 
 /// Returns the spellings of `name`, in any letter case, with which a known name starts.
 fn in_any_case(table: &Table, name: &SequenceName) -> Vec<SequenceName> {
-    let mut prefixes: Vec<SequenceName> = Vec::new();
-    for (index, character) in name.as_str().char_indices() {
-        let mut cases = vec![
-            character.to_ascii_lowercase(),
-            character.to_ascii_uppercase(),
-        ];
-        cases.dedup();
-        let shorter: Vec<&str> = match index {
-            0 => vec![""],
-            _ => prefixes.iter().map(SequenceName::as_str).collect(),
-        };
-        prefixes = shorter
-            .iter()
-            .flat_map(|prefix| cases.iter().map(move |case| format!("{prefix}{case}")))
-            .filter_map(|longer| longer.parse().ok())
-            .filter(|longer| table.has_prefix(longer))
-            .take(CASE_VARIANTS)
-            .collect();
+    let mut characters = name.as_str().chars();
+    let Some(first) = characters.next() else {
+        return Vec::new();
+    };
+    let starts = with_character(table, [""], first);
+    followed_by(table, starts, characters.as_str())
+}
+
+/// Appends `text` in any letter case, and returns the results with which a known name starts.
+fn followed_by(table: &Table, mut starts: Vec<SequenceName>, text: &str) -> Vec<SequenceName> {
+    for character in text.chars() {
+        if starts.is_empty() {
+            break;
+        }
+        starts = with_character(table, starts.iter().map(SequenceName::as_str), character);
     }
-    prefixes
+    starts
+}
+
+fn with_character<'a>(
+    table: &Table,
+    starts: impl IntoIterator<Item = &'a str>,
+    character: char,
+) -> Vec<SequenceName> {
+    let mut cases = vec![
+        character.to_ascii_lowercase(),
+        character.to_ascii_uppercase(),
+    ];
+    cases.dedup();
+    starts
+        .into_iter()
+        .flat_map(|start| cases.iter().map(move |case| format!("{start}{case}")))
+        .filter_map(|longer| longer.parse().ok())
+        .filter(|longer| table.has_prefix(longer))
+        .take(CASE_VARIANTS)
+        .collect()
 }
 
 #[cfg(test)]

@@ -22,18 +22,71 @@ async fn start(options: &[&str], marks: &str) -> (Server, Client) {
 
 #[tokio::test]
 async fn row_works_with_one_sequence_or_if_its_own_is_not_behind() {
-    let marks = "t:high,20 high,3 t:Zed,30 Bare,40 t:007,50 t:8,60";
+    let marks = "t:high,20 high,3 t:Zed,30 t:007,50 t:8,60";
     let (_server, mut client) = start(&[], marks).await;
 
-    for (key, id) in [
-        ("'high'", 21),
-        ("'zed '", 31),
-        ("'BARE'", 41),
-        ("'007'", 51),
-        ("'08'", 61),
-    ] {
+    for (key, id) in [("'high'", 21), ("'zed '", 31), ("'007'", 51), ("'08'", 61)] {
         assert_eq!(client.increment(key).await, Ok(id), "{key}");
     }
+}
+
+#[tokio::test]
+async fn row_keeps_its_fallback_in_a_table_without_row_sequences_and_a_rule_creates_new_rows() {
+    let marks = "plain,10 plain2:1,5 plain.x:1,5 Bare,20 t:6,30 gone,40";
+    let (server, mut client) = start(&[], marks).await;
+    server.cli("sequence retire gone").await;
+
+    for (table, key, expected) in [
+        ("plain", "7", Ok(11)),
+        ("counters", "'BARE'", Ok(21)),
+        ("t", "'006'", Ok(31)),
+        ("t", "7", Ok(1)),
+        ("t", "'gone'", Err("retired")),
+        ("plain2", "7", Err("unknown_sequence")),
+    ] {
+        let update = format!("UPDATE {table} SET n = LAST_INSERT_ID(n + 1) WHERE k = {key}");
+        match (client.insert_id(&update).await, expected) {
+            (Err(error), Err(code)) => assert!(error.contains(code), "{error}"),
+            (id, _) => assert_eq!(id, expected.map_err(str::to_owned), "{update}"),
+        }
+    }
+}
+
+#[tokio::test]
+async fn row_without_a_sequence_fails_until_it_is_imported_if_another_row_has_one() {
+    let marks = "t,45 t:6,9 Acme,50 u,60 U:6,9 v,70 public.v:6,9 w,80 w:6,9";
+    let (server, mut client) = start(&[], marks).await;
+    server.cli("sequence retire w:6").await;
+
+    for (table, key, own, other, mark) in [
+        ("t", "7", "t:7", "t", 45),
+        ("t", "'008'", "t:008", "t", 45),
+        ("t", "'ACME'", "t:acme", "Acme", 50),
+        ("u", "7", "u:7", "u", 60),
+        ("v", "7", "v:7", "v", 70),
+        ("w", "7", "w:7", "w", 80),
+    ] {
+        let update = format!("UPDATE {table} SET n = LAST_INSERT_ID(n + 1) WHERE k = {key}");
+
+        let error = client.insert_id(&update).await.unwrap_err();
+
+        assert!(error.contains(&format!("row {own} has no")), "{error}");
+        assert!(error.contains(&format!("{other} up to {mark};")), "{error}");
+        let list = format!("sequence,at_least\n{own},{mark}");
+        fs::write(server.path("own.csv"), list).unwrap();
+        server.cli("sequence import own.csv").await;
+        assert_eq!(client.insert_id(&update).await, Ok(mark + 1));
+    }
+}
+
+#[tokio::test]
+async fn rule_does_not_create_the_fallback_of_a_row_if_another_row_has_a_sequence() {
+    let (_server, mut client) = start(&["--auto-create-prefix=acme*"], "u:north,9").await;
+
+    let update = "UPDATE u SET n = LAST_INSERT_ID(n + 1) WHERE k = 'acme'";
+    let error = client.insert_id(update).await.unwrap_err();
+
+    assert!(error.contains("row u:acme has no"), "{error}");
 }
 
 #[tokio::test]

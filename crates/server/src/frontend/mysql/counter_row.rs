@@ -211,6 +211,7 @@ impl Increment {
             own: sequence_name(own).unwrap_or_else(|_| unpadded.clone()),
             unpadded,
             fallbacks: valid.collect(),
+            prefix: sequence_name(format!("{table}:")).ok(),
             key_type: match key {
                 Value::Integer(_) | Value::Decimal(_) => KeyType::Number,
                 Value::Text(_) | Value::Null => KeyType::Text,

@@ -13,14 +13,22 @@ pub(crate) enum NameConflict {
         name: SequenceName,
         other: SequenceName,
     },
-    #[error(
-        "this counter may have used {other}{}, which is ahead of {name}",
-        mark.map(|mark| format!(" up to {mark}")).unwrap_or_default()
-    )]
+    #[error("this counter may have used {other}{}, which is ahead of {name}", up_to(*mark))]
     Behind {
         name: SequenceName,
         other: SequenceName,
         /// `None` if the caller may not read the other sequence.
+        mark: Option<u64>,
+    },
+    #[error(
+        "the row {name} has no active sequence, although its table has sequences for rows, and it \
+         may have used {other}{}",
+        up_to(*mark)
+    )]
+    RowWithoutSequence {
+        name: SequenceName,
+        other: SequenceName,
+        /// `None` if the other sequence is unused, or the caller may not read it.
         mark: Option<u64>,
     },
     #[error("sequence {name} was not created, because {database} may treat it as {other}")]
@@ -41,6 +49,10 @@ impl NameConflict {
                  (MySQL rows then need --mysql-exact-rows); first read \
                  docs/guide/protocols.md#name-conflicts"
             }
+            Self::RowWithoutSequence { .. } => {
+                "import the row with that sequence's mark, or with its value in MySQL if that is \
+                 higher; first read docs/reference/mysql.md#separate-the-rows"
+            }
             Self::Lookalike { .. } => {
                 "merge the names if they are one counter; only for two counters, use highwater \
                  sequence create with all settings; first read \
@@ -49,4 +61,9 @@ impl NameConflict {
             Self::Changed => "retry the request",
         }
     }
+}
+
+fn up_to(mark: Option<u64>) -> String {
+    mark.map(|mark| format!(" up to {mark}"))
+        .unwrap_or_default()
 }

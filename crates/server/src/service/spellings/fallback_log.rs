@@ -1,12 +1,12 @@
 //! Warns about tables whose counter rows take their ids from a fallback name.
 //!
-//! A row that was never imported continues from its fallback, which may be the table's primary
-//! keys. Programs written against earlier releases rely on that, so the request must succeed.
+//! No row of such a table has a sequence. Either its counters have their fallbacks' names, or none
+//! was imported. The node cannot know which, so the request succeeds.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 
-use highwater_common::sequence::{SequenceName, source};
+use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
 
 use super::Row;
@@ -24,7 +24,7 @@ pub(in crate::service) struct FallbackLog {
 impl FallbackLog {
     /// Records that the row has received ids from the sequence `used`.
     pub(super) fn record(&self, row: &Row, used: &SequenceName) {
-        if is_spelling_of_row(row, used) {
+        if row.is_own(used) {
             return;
         }
         let own = row.own.as_str();
@@ -46,15 +46,6 @@ impl FallbackLog {
         let mut tables = self.tables.lock().ignore_poison();
         tables.len() < TABLES_MAX && tables.insert(table.to_owned())
     }
-}
-
-/// Returns whether the name has both the row's table and its key.
-fn is_spelling_of_row(row: &Row, name: &SequenceName) -> bool {
-    let is_name = |own: &SequenceName| own.as_str().eq_ignore_ascii_case(name.as_str());
-    if is_name(&row.own) || is_name(&row.unpadded) {
-        return true;
-    }
-    source::alias(&row.own).is_some_and(|alias| is_name(&alias))
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ fn spellings(names: &[&str]) -> Spellings {
             own: name(own),
             unpadded: name(unpadded),
             fallbacks: fallbacks.iter().copied().map(name).collect(),
+            prefix: Some(name("t:")),
             key_type: KeyType::Text,
         }),
         _ => Spellings::Named(name(names[0])),
@@ -147,13 +148,17 @@ impl Cluster {
         if let Some(NameConflict::BothActive { other, .. }) = conflict(&self.table) {
             self.apply(Command::Retire { sequence: other });
         }
-        if let Some(NameConflict::Behind { name, mark, .. }) = conflict(&self.table) {
+        if let Some(
+            NameConflict::Behind { name, mark, .. }
+            | NameConflict::RowWithoutSequence { name, mark, .. },
+        ) = conflict(&self.table)
+        {
             if !is_active(&self.table, &name) {
                 self.create(name.clone());
             }
             self.apply(Command::Advance {
                 sequence: name,
-                to: mark.unwrap(),
+                to: mark.unwrap_or(0),
             });
         }
     }
@@ -230,6 +235,25 @@ fn provisional_grant_is_rejected_after_a_purge_of_its_sequence() {
 
     let conflict = choice.recheck(&row, &cluster.table, range);
     assert_eq!(conflict, Some(NameConflict::Changed));
+}
+
+#[test]
+fn fallback_that_a_stale_table_chose_is_rejected_once_another_row_has_a_sequence() {
+    let (mut cluster, row) = (Cluster::default(), spellings(&["t:7", "t:7", "t"]));
+    cluster.grant(name("t"), Some(Settings::default()));
+    let (choice, conflict) = row.choose(&cluster.table, |_| false);
+    assert_eq!(conflict, None);
+    cluster.create(name("t:6"));
+
+    let range = cluster.grant(name("t"), None).unwrap();
+
+    let expected = NameConflict::RowWithoutSequence {
+        name: name("t:7"),
+        other: name("t"),
+        mark: Some(2),
+    };
+    assert!(choice.is_provisional);
+    assert_eq!(choice.recheck(&row, &cluster.table, range), Some(expected));
 }
 
 #[test]
