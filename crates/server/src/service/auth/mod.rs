@@ -162,6 +162,13 @@ impl Caller {
         Ok(())
     }
 
+    /// Undoes a successful [`Self::charge_ids`].
+    pub(super) fn refund_ids<'a>(&self, parts: impl Iterator<Item = &'a GrantPart>) {
+        if let Some(credential) = &self.credential {
+            credential.quota().refund_ids(parts.map(|part| part.count));
+        }
+    }
+
     /// Checks `permission` for one sequence. Permissions that do not depend on a sequence pass.
     pub(crate) fn check_sequence(
         &self,
