@@ -1,10 +1,12 @@
 //! Tests of quotas: per token, and per sequence name prefix on one node.
 
+use futures::future::join_all;
 use highwater::TokenSecret;
 use serde_json::json;
 
-use crate::support::cluster::{HttpResponse, send};
+use crate::support::cluster::{HttpResponse, program, send, three_nodes_with};
 use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
+use crate::support::protocols::{Server, address};
 
 async fn send_with_token(
     url: &str,
@@ -106,4 +108,113 @@ async fn optional_leases_leave_half_of_the_burst_to_other_leases() {
     let (_, is_retryable) = quota_error(&second);
     assert!(is_retryable);
     assert_eq!(send("POST", &url, "", &[]).await.status, 201);
+}
+
+/// A client whose quota of 1 id per second has a burst of 60. A lease that must fail requests the
+/// whole burst, which takes a minute to refill.
+struct Worker {
+    url: String,
+    headers: Vec<String>,
+}
+
+impl Worker {
+    /// Leases from `sequence`. A name that starts with `many` uses the route for several leases.
+    async fn lease(&self, sequence: &str, key: &str, count: u32) -> HttpResponse {
+        let (path, body) = if sequence.starts_with("many") {
+            let lease = json!([{"sequence": sequence, "count": count}]);
+            ("leases".to_owned(), lease)
+        } else {
+            let path = format!("sequences/{sequence}/leases");
+            (path, json!({"count": count}))
+        };
+        let key = format!("Idempotency-Key: {key}");
+        let headers = Vec::from_iter(self.headers.iter().chain([&key]).map(String::as_str));
+        let url = format!("{}/v1/{path}", self.url);
+        send("POST", &url, &body.to_string(), &headers).await
+    }
+
+    /// Spends the whole burst on 2 leases, with retries below and above the quota.
+    async fn assert_retries_are_free(&self, sequence: &str) {
+        for (key, count) in [("a", 20), ("b", 40)] {
+            let granted = self.lease(sequence, key, count).await;
+            assert_eq!(granted.status, 201, "{sequence}: {}", granted.text);
+            for _ in 0..2 {
+                let retried = self.lease(sequence, key, count).await;
+                assert_eq!(retried.text, granted.text, "{sequence}");
+                assert!(retried.headers.contains_key("idempotency-replayed"));
+            }
+        }
+        // Neither a new key nor another count is a retry.
+        for key in ["c", "a"] {
+            quota_error(&self.lease(sequence, key, 60).await);
+        }
+    }
+}
+
+const RETRIED_SEQUENCES: [&str; 3] = ["plain", "cached --cache 1000", "many"];
+
+#[tokio::test]
+async fn retry_of_a_granted_lease_pays_no_ids_of_its_token() {
+    let server = Server::start_with_tokens(&[]).await;
+
+    for definition in RETRIED_SEQUENCES {
+        server.cli(&format!("sequence create {definition}")).await;
+        let name = definition.split(' ').next().unwrap();
+        let options = format!("--scope lease:{name} --ids-per-second 1");
+        let token = server.create_token(name, &options).await;
+        let worker = Worker {
+            url: format!("http://{}", server.address("api")),
+            headers: vec![format!("Authorization: Bearer {token}")],
+        };
+
+        worker.assert_retries_are_free(name).await;
+    }
+}
+
+#[tokio::test]
+async fn retry_of_a_granted_lease_pays_no_ids_at_any_node() {
+    let directory = tempfile::tempdir().unwrap();
+    let quotas = [
+        "--auto-create",
+        "--quota=p* ids_per_second=2",
+        "--quota=plain ids_per_second=1",
+    ];
+    let cluster = three_nodes_with(directory.path(), program(), &quotas).await;
+    let [first, second] = [1, 2].map(|node| Worker {
+        url: format!(
+            "http://{}",
+            address(&cluster.data_dir(node).unwrap(), "api")
+        ),
+        headers: Vec::new(),
+    });
+    first.assert_retries_are_free("plain").await;
+
+    let below_quota = second.lease("plain", "b", 40).await;
+    let new = second.lease("plain", "d", 60).await;
+    let above_quota = second.lease("plain", "b", 40).await;
+
+    for retried in [below_quota, above_quota] {
+        assert_eq!(retried.field("first"), "21", "{}", retried.text);
+    }
+    assert_eq!(new.field("first"), "61", "{}", new.text);
+    // The wider quota was not charged for the leases that the other one has rejected.
+    assert_eq!(first.lease("photos", "e", 60).await.status, 201);
+}
+
+#[tokio::test]
+async fn retry_above_the_quota_of_ids_counts_as_a_request() {
+    let server = Server::start_with_tokens(&["--quota=p requests_per_second=1"]).await;
+    server.cli("sequence create p").await;
+    let token = server.create_token("w", "--scope lease:p --ids-per-second 1");
+    let worker = Worker {
+        url: format!("http://{}", server.address("api")),
+        headers: vec![format!("Authorization: Bearer {}", token.await)],
+    };
+    assert_eq!(worker.lease("p", "a", 60).await.status, 201);
+
+    let retries = join_all((0..100).map(|_| worker.lease("p", "a", 60))).await;
+
+    let rejected = retries.iter().find(|retry| retry.status != 201).unwrap();
+    let (detail, _) = quota_error(rejected);
+    assert!(detail.contains("requests per second"), "{detail}");
 }

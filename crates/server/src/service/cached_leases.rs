@@ -74,7 +74,10 @@ impl Service {
     ) -> Result<Committed, ServiceError> {
         let mut claims = match self.plan_claims(key, parts, create, context).await? {
             Plan::Take(claims) => claims,
-            Plan::Unchanged(committed) => return Ok(*committed),
+            Plan::Unchanged(committed) => {
+                self.refund_replay(&committed, parts, context);
+                return Ok(*committed);
+            }
         };
         let committed = loop {
             if let Err(error) = self.charge_failed_claims(context.caller, &mut claims) {

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 use super::bulk::Leases;
 use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
+use super::replays::Exceeded;
 use super::{Caller, Execution, Permission, RequestContext, Service, ServiceError};
 use crate::batcher::Committed;
 use crate::table::{
@@ -83,6 +84,28 @@ impl<G> Leased<G> {
     }
 }
 
+impl Leased<Vec<Grant>> {
+    /// Pairs the grant of a single lease with its request.
+    fn of_single(
+        &self,
+        part: GrantPart,
+        cached: bool,
+    ) -> Result<Leased<GrantedLease>, ServiceError> {
+        let grant = *self.granted.first().ok_or_else(unexpected_outcome)?;
+        Ok(self.with(GrantedLease {
+            part,
+            grant,
+            cached,
+        }))
+    }
+}
+
+impl Leased<GrantedLease> {
+    fn as_slice(&self) -> Leased<&[GrantedLease]> {
+        self.with(slice::from_ref(&self.granted))
+    }
+}
+
 impl Service {
     /// Leases a range of one sequence. A retry with the same `key` returns the same range.
     pub(crate) async fn lease(
@@ -91,8 +114,35 @@ impl Service {
         part: GrantPart,
         key: Option<&IdempotencyKey>,
     ) -> Result<Leased<GrantedLease>, ServiceError> {
-        let charged = self.charge_lease(context.caller, part, context.urgency)?;
-        self.lease_charged(context, charged, key).await
+        let caller = context.caller;
+        caller.check_sequence(Permission::Lease, &part.sequence)?;
+        match self.charge_quotas(caller, iter::once(&part), context.urgency) {
+            Ok(()) => self.lease_charged(context, ChargedLease(part), key).await,
+            Err(exceeded) => Box::pin(self.lease_over_quota(exceeded, context, part, key)).await,
+        }
+    }
+
+    /// Fails with the quota's error, unless the lease is the retry of a granted one.
+    async fn lease_over_quota(
+        &self,
+        exceeded: Exceeded,
+        context: RequestContext<'_>,
+        part: GrantPart,
+        key: Option<&IdempotencyKey>,
+    ) -> Result<Leased<GrantedLease>, ServiceError> {
+        let Some(key) = key else {
+            return Err(exceeded.into());
+        };
+        let started = Instant::now();
+        let parts = GrantParts::from(part.clone());
+        let key = KeyText::new(key, context.caller).of_lease(&parts);
+        let replay = self.replay_over_quota(exceeded, key, &parts, context);
+        let leased = grants(replay.await?)?;
+        let cached = self.consensus.tables().is_cached(&part.sequence);
+        let leased = leased.of_single(part, cached)?;
+        self.record_grants(context, leased.as_slice(), started)
+            .await;
+        Ok(leased)
     }
 
     /// Checks the caller's scopes, and charges one lease request to the quotas.
@@ -122,7 +172,7 @@ impl Service {
                 Some(key) => {
                     let parts = GrantParts::from(part.clone());
                     let key = KeyText::new(key, caller).of_lease(&parts);
-                    Box::pin(self.grant_all(Some(key), parts, context)).await
+                    Box::pin(self.grant_all(Some(key), &parts, context)).await
                 }
                 None if cached => self.grant_cached(&part, context).await,
                 None => self.grant(&part, context).await,
@@ -135,15 +185,10 @@ impl Service {
         let leased = committed
             .and_then(|committed| grants(committed).map_err(ServiceError::without_position))
             .map_err(|error| self.refine_exhausted(error, &part.sequence))?;
-        let grant = *leased.granted.first().ok_or_else(unexpected_outcome)?;
-        let granted = GrantedLease {
-            part,
-            grant,
-            cached,
-        };
-        self.record_grants(context, leased.with(slice::from_ref(&granted)), started)
+        let leased = leased.of_single(part, cached)?;
+        self.record_grants(context, leased.as_slice(), started)
             .await;
-        Ok(leased.with(granted))
+        Ok(leased)
     }
 
     /// Leases several ranges atomically: all are granted, or none.
@@ -160,16 +205,12 @@ impl Service {
             allowed.map_err(|denied| denied.at(Some(position)))?;
         }
         let key = key.map(|key| KeyText::new(key, caller).of_leases(&parts));
-        self.charge_quotas(caller, parts.iter(), context.urgency)?;
-        let _admitted = self
-            .admit_leases(Leases::Together(parts.iter().len()), context.deadline)
-            .await?;
-        let committed = loop {
-            let committed = self.grant_all(key, parts.clone(), context).await;
-            if !can_wait_for_clock(&committed, context.deadline) {
-                break committed;
-            }
-            sleep(CLOCK_PAUSE).await;
+        let committed = match self.charge_quotas(caller, parts.iter(), context.urgency) {
+            Ok(()) => self.grant_many(key, &parts, context).await,
+            Err(exceeded) => match key {
+                Some(key) => Box::pin(self.replay_over_quota(exceeded, key, &parts, context)).await,
+                None => Err(exceeded.into()),
+            },
         };
         let leased = committed.and_then(grants).map_err(|error| {
             let mut positions = (0..).zip(parts.iter());
@@ -193,6 +234,25 @@ impl Service {
         self.record_grants(context, leased.with(granted.as_slice()), started)
             .await;
         Ok(leased.with(granted))
+    }
+
+    /// Waits for the turn of several charged leases, and grants them.
+    async fn grant_many(
+        &self,
+        key: Option<RequestKey>,
+        parts: &GrantParts,
+        context: RequestContext<'_>,
+    ) -> Result<Committed, ServiceError> {
+        let _admitted = self
+            .admit_leases(Leases::Together(parts.iter().len()), context.deadline)
+            .await?;
+        loop {
+            let committed = self.grant_all(key, parts, context).await;
+            if !can_wait_for_clock(&committed, context.deadline) {
+                return committed;
+            }
+            sleep(CLOCK_PAUSE).await;
+        }
     }
 
     /// Returns the range that a lease would get according to this node's table, which may be stale.
@@ -245,9 +305,10 @@ impl Service {
         caller: &Caller,
         parts: impl Iterator<Item = &'a GrantPart> + Clone,
         urgency: Urgency,
-    ) -> Result<(), ServiceError> {
-        caller.charge_ids(parts.clone(), urgency)?;
-        Ok(self.quotas.charge(parts, urgency)?)
+    ) -> Result<(), Exceeded> {
+        let by_token = caller.charge_ids(parts.clone(), urgency);
+        by_token.map_err(Exceeded::Token)?;
+        self.quotas.charge(parts, urgency).map_err(Exceeded::Node)
     }
 
     /// Grants one lease from a cached sequence's window, without a commit of its own. Falls back to
@@ -284,7 +345,7 @@ impl Service {
                 .is_some()
         {
             // Create and grant in one command, so that a rejected request creates nothing (I5).
-            return Box::pin(self.grant_all(None, part.clone().into(), context)).await;
+            return Box::pin(self.grant_all(None, &part.clone().into(), context)).await;
         }
         Ok(committed)
     }
@@ -293,10 +354,10 @@ impl Service {
     async fn grant_all(
         &self,
         key: Option<RequestKey>,
-        parts: GrantParts,
+        parts: &GrantParts,
         context: RequestContext<'_>,
     ) -> Result<Committed, ServiceError> {
-        let create = self.settings_to_create(&parts, context).await?;
+        let create = self.settings_to_create(parts, context).await?;
         let ranges = parts.iter().len();
         let charge = match key {
             Some(key) => self.charge_key(key, ranges, context).await?,
@@ -304,13 +365,21 @@ impl Service {
         };
         let is_cached = |part: &GrantPart| self.consensus.tables().is_cached(&part.sequence);
         let committed = if parts.iter().any(is_cached) {
-            Box::pin(self.lease_from_windows(key, &parts, create, context)).await
+            Box::pin(self.lease_from_windows(key, parts, create, context)).await
         } else {
             let command = match key {
-                Some(key) => Command::GrantAllKeyed { key, parts, create },
-                None => Command::GrantAll { parts, create },
+                Some(key) => Command::GrantAllKeyed {
+                    key,
+                    parts: parts.clone(),
+                    create,
+                },
+                None => Command::GrantAll {
+                    parts: parts.clone(),
+                    create,
+                },
             };
-            self.submit(command, context).await
+            let committed = self.submit(command, context).await;
+            committed.inspect(|committed| self.refund_replay(committed, parts, context))
         };
         if let Some(charge) = charge {
             charge.settle(&committed);

@@ -13,7 +13,7 @@
 //!    or [`Service::lease_many`] (`lease`).
 //! 3. The service checks the lease scopes and charges the values to the quotas (`quota`). It
 //!    charges an idempotency key (`idempotency`) to the token's share of the stored keys
-//!    (`key_shares`).
+//!    (`key_shares`). The retry of a granted lease pays for no values (`replays`).
 //! 4. `submit` passes the command to the batcher, which delivers it to the leader. The outcome
 //!    returns once the entry is committed and applied. A cached sequence is served from the
 //!    leader's window instead (`lease`, `cached_leases`).
@@ -50,6 +50,7 @@ mod purge;
 pub(crate) mod quota;
 mod ranking;
 mod reads;
+mod replays;
 mod sequences;
 mod spellings;
 mod status;

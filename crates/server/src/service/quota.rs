@@ -180,6 +180,14 @@ impl Quota {
         result.map_err(|wait| QuotaError::Ids { limit: rate, wait })
     }
 
+    /// Undoes a successful [`Self::charge_ids`].
+    pub(super) fn refund_ids(&self, counts: impl Iterator<Item = RangeCount>) {
+        if let Some(rate) = self.limits.ids_per_second {
+            let all = counts.map(|count| u64::from(count.get())).sum();
+            self.ids.release(all, rate);
+        }
+    }
+
     /// Charges values that a request discards. Returns false without charging if they exceed the
     /// rate.
     pub(super) fn charge_discarded(&self, values: u64) -> bool {
@@ -267,25 +275,55 @@ impl Quotas {
         quotas.all(|(_, quota)| quota.charge_discarded(values))
     }
 
-    /// Charges a request's leases to each quota that matches their sequences. Fails at the first
-    /// quota that is exceeded.
+    /// Charges a request and its leases to each quota that matches their sequences. If a quota is
+    /// exceeded, none is charged for the values.
     pub(super) fn charge<'a>(
         &self,
         parts: impl Iterator<Item = &'a GrantPart> + Clone,
         urgency: Urgency,
     ) -> Result<(), QuotaError> {
-        for (names, quota) in &self.0 {
+        self.charge_request(parts.clone(), urgency)?;
+        for (charged, (quota, counts)) in self.matching(parts.clone()).enumerate() {
+            if let Err(error) = quota.charge_ids(counts, urgency) {
+                for (quota, counts) in self.matching(parts).take(charged) {
+                    quota.refund_ids(counts);
+                }
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Charges a request without its values. Fails at the first quota that is exceeded.
+    pub(super) fn charge_request<'a>(
+        &self,
+        parts: impl Iterator<Item = &'a GrantPart> + Clone,
+        urgency: Urgency,
+    ) -> Result<(), QuotaError> {
+        self.matching(parts)
+            .try_for_each(|(quota, _)| quota.charge_request(urgency))
+    }
+
+    /// Refunds the values of a successful [`Self::charge`].
+    pub(super) fn refund_ids<'a>(&self, parts: impl Iterator<Item = &'a GrantPart> + Clone) {
+        for (quota, counts) in self.matching(parts) {
+            quota.refund_ids(counts);
+        }
+    }
+
+    /// Iterates over the quotas that match any of the leases, each with the counts of those leases.
+    fn matching<'a>(
+        &self,
+        parts: impl Iterator<Item = &'a GrantPart> + Clone,
+    ) -> impl Iterator<Item = (&Quota, impl Iterator<Item = RangeCount>)> {
+        self.0.iter().filter_map(move |(names, quota)| {
             let mut counts = parts
                 .clone()
                 .filter(|part| names.leases(&part.sequence))
                 .map(|part| part.count)
                 .peekable();
-            if counts.peek().is_some() {
-                quota.charge_request(urgency)?;
-                quota.charge_ids(counts, urgency)?;
-            }
-        }
-        Ok(())
+            counts.peek().is_some().then_some((quota, counts))
+        })
     }
 }
 
@@ -309,8 +347,7 @@ impl RateLimiter {
     ) -> Result<(), Duration> {
         let now = nanos(now);
         let burst = nanos(burst);
-        let cost = u128::from(amount) * 1_000_000_000 / u128::from(per_second.get());
-        let cost = u64::try_from(cost).unwrap_or(u64::MAX);
+        let cost = drain_ns(amount, per_second);
         let latest = now.saturating_add(burst);
         let after = |until: u64| until.max(now).saturating_add(cost);
         let result = self
@@ -322,6 +359,19 @@ impl RateLimiter {
             .map(drop)
             .map_err(|until| Duration::from_nanos(after(until) - latest))
     }
+
+    /// Removes an amount that [`Self::try_acquire`] has added.
+    fn release(&self, amount: u64, per_second: NonZeroU64) {
+        // The timestamp includes the amount, so it cannot underflow.
+        let cost = drain_ns(amount, per_second);
+        self.until_ns.fetch_sub(cost, Ordering::Relaxed);
+    }
+}
+
+/// Returns the time in which an amount drains from a bucket.
+fn drain_ns(amount: u64, per_second: NonZeroU64) -> u64 {
+    let time = u128::from(amount) * 1_000_000_000 / u128::from(per_second.get());
+    u64::try_from(time).unwrap_or(u64::MAX)
 }
 
 fn nanos(time: Duration) -> u64 {
