@@ -5,8 +5,8 @@ use std::convert::identity;
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
     AdvanceBody, AdvancedBody, AlterBody, CreateBody, Extended, IdempotencyKey, ImportBody,
-    ImportResult, ImportedBody, ImportsBody, Number, ProblemOutcome, PurgeBody, PurgedBody,
-    SequenceBody, SequenceStatusBody,
+    ImportResult, ImportedBody, ImportsBody, Number, ProblemCode, ProblemOutcome, PurgeBody,
+    PurgedBody, SequenceBody, SequenceStatusBody,
 };
 use reqwest::{Method, StatusCode};
 use tokio::time::Instant;
@@ -298,8 +298,36 @@ impl<'a> Changes<'a> {
         self,
         sequences: &[ImportBody],
     ) -> Result<(ChangeStatus, Vec<ImportedBody>), ClientError> {
-        let request = self
-            .request(Method::POST, "/v1/sequences".to_owned())
+        let request = self.request(Method::POST, "/v1/sequences".to_owned());
+        self.send_import(request, sequences).await
+    }
+
+    /// Like [`Changes::import_with_status`], for a caller that has chosen the next values. The marks
+    /// are therefore not rounded up.
+    #[doc(hidden)]
+    pub async fn import_exact(
+        self,
+        sequences: &[ImportBody],
+    ) -> Result<(ChangeStatus, Vec<ImportedBody>), ClientError> {
+        let request = self.request(Method::POST, "/v1/sequences".to_owned());
+        let exact = request.with_query("rounding", "none");
+        match self.send_import(exact, sequences).await {
+            // A node before release 0.11.0 rejects the parameter, and rounds nothing.
+            Err(ClientError::Refused { problem })
+                if ProblemCode::of(&problem) == Some(ProblemCode::InvalidQuery) =>
+            {
+                self.import_with_status(sequences).await
+            }
+            imported => imported,
+        }
+    }
+
+    async fn send_import(
+        self,
+        request: Request,
+        sequences: &[ImportBody],
+    ) -> Result<(ChangeStatus, Vec<ImportedBody>), ClientError> {
+        let request = request
             .unchanged_if(|response| {
                 let imported = response.peek_body::<ImportsBody>();
                 imported.is_some_and(|body| body.sequences.iter().all(|part| !part.changed))
