@@ -112,7 +112,8 @@ impl<'a> Conversion<'a> {
                 .create(name, &entry.settings())
                 .await?;
         }
-        let results = changes.import(std::slice::from_ref(entry)).await?;
+        // The mark already leaves room for a block.
+        let (_, results) = changes.import_exact(std::slice::from_ref(entry)).await?;
         let problems = results.into_iter().filter_map(|result| result.problem);
         let problems = problems.map(|it| {
             let what = format!("the cluster rejects {}: {}", entry.sequence, it.detail);
