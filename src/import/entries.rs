@@ -1,7 +1,8 @@
 //! Sends one chunk of an import to the cluster.
 //!
-//! One commit imports the marks and the numeric settings. It cannot carry a time layout, a
-//! retirement or the absence of a mark, so those take further requests for each new sequence.
+//! One commit imports the marks to round up with their numeric settings, and another the exact ones.
+//! A commit cannot carry a time layout, a retirement or the absence of a mark, so those take further
+//! requests for each new sequence.
 //!
 //! A sequence must never exist below its listed mark (uniqueness, I1). A time-based sequence is
 //! therefore imported as a counter and then converted, instead of being created and then advanced.
@@ -15,6 +16,7 @@ use highwater_common::wire::{
 
 use super::conflict::{self, Difference};
 use super::existing::{Existing, is_covered, value};
+use super::margin::Margin;
 use super::shell::ShellCommands;
 use super::targets::without_settings;
 use crate::marks::{Mark, SequenceState};
@@ -67,6 +69,13 @@ impl Sent {
     }
 }
 
+/// Whether the cluster rounds an entry's mark up, to leave room for a block of ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Rounding {
+    Up,
+    None,
+}
+
 /// The cluster that receives an import.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Destination<'a> {
@@ -75,30 +84,54 @@ pub(crate) struct Destination<'a> {
     pub(crate) run: Run,
     /// The listed sequences before the import.
     pub(crate) existing: &'a Existing,
+    /// The margins of all entries, or none if the import leaves no margin.
+    pub(crate) margins: &'a [Margin],
 }
 
 impl<'a> Destination<'a> {
     /// Imports the entries, and returns their results in order.
     pub(crate) async fn send(self, marks: &[Mark]) -> Result<Vec<Sent>, ClientError> {
-        let settled = concurrently(marks.iter().map(|mark| self.settle(mark))).await?;
-        let open = marks.iter().zip(&settled).filter(|(_, it)| it.is_none());
-        let bodies = Vec::from_iter(open.map(|(mark, _)| mark.body()));
-        let (status, results) = if bodies.is_empty() {
-            (ChangeStatus::NotNeeded, Vec::new())
-        } else {
-            self.changes().import_with_status(&bodies).await?
+        let mut sent = concurrently(marks.iter().map(|mark| self.settle(mark))).await?;
+        for rounding in [Rounding::Up, Rounding::None] {
+            let open = marks.iter().zip(&mut sent);
+            let open = open.filter(|(mark, it)| it.is_none() && self.rounding(mark) == rounding);
+            self.commit(open.collect(), rounding).await?;
+        }
+        let all = marks.iter().zip(sent.into_iter().flatten());
+        concurrently(all.map(|(mark, sent)| self.complete(mark, sent))).await
+    }
+
+    fn rounding(self, mark: &Mark) -> Rounding {
+        // Both have chosen the next value: the first above the margin, or the source's next one.
+        if !self.margins.is_empty() || mark.follows_source() {
+            return Rounding::None;
+        }
+        Rounding::Up
+    }
+
+    /// Imports the entries in one commit, and fills in the result of each.
+    async fn commit(
+        self,
+        entries: Vec<(&Mark, &mut Option<Sent>)>,
+        rounding: Rounding,
+    ) -> Result<(), ClientError> {
+        if entries.is_empty() {
+            return Ok(());
+        }
+        let bodies = Vec::from_iter(entries.iter().map(|(mark, _)| mark.body()));
+        let (status, results) = match rounding {
+            Rounding::Up => self.changes().import_with_status(&bodies).await?,
+            Rounding::None => self.changes().import_exact(&bodies).await?,
         };
         // The client has checked that there is one result for each body.
-        let mut results = results.into_iter().map(|imported| Sent {
-            imported,
-            status,
-            fix: None,
-        });
-        let all = settled
-            .into_iter()
-            .filter_map(|it| it.or_else(|| results.next()));
-        let all = marks.iter().zip(all);
-        concurrently(all.map(|(mark, sent)| self.complete(mark, sent))).await
+        for ((_, sent), imported) in entries.into_iter().zip(results) {
+            *sent = Some(Sent {
+                imported,
+                status,
+                fix: None,
+            });
+        }
+        Ok(())
     }
 
     fn changes(self) -> Changes<'a> {

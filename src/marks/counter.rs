@@ -65,12 +65,6 @@ impl Values {
     fn round_up(self, id: i128) -> i128 {
         id.saturating_add((self.start - id).rem_euclid(self.increment))
     }
-
-    /// Returns the highest value at or below `id`, or 0 if there is none.
-    fn round_down(self, id: i128) -> i128 {
-        let value = id - (id - self.start).rem_euclid(self.increment);
-        value.max(0)
-    }
 }
 
 /// A counter as its system describes it.
@@ -204,12 +198,11 @@ impl Counter {
         let counter_mark = position.mark(increment);
         let stored = i128::from(self.stored);
         let is_behind = counter_mark < stored;
-        let mark = if is_behind {
-            // An application may use the whole block below the next value, as Hibernate's pooled
-            // optimizer does. Rounding up keeps the stored id out of that block.
-            values.round_up(stored)
-        } else {
-            counter_mark
+        // An application may use the whole block below the next value, as Hibernate's pooled
+        // optimizer does. Rounding up keeps the stored id out of that block.
+        let mark = match stored {
+            0 => counter_mark,
+            _ => counter_mark.max(values.round_up(stored)),
         };
 
         let max_value = self.max_value(mark);
@@ -227,10 +220,6 @@ impl Counter {
         }
         if is_behind {
             warnings.push(Warning::Behind(sequence.clone(), counter_mark, self.stored));
-        }
-        // The block below the next value starts just above the last value that the mark covers.
-        if values.round_down(mark) < stored {
-            warnings.push(Warning::InNextBlock(sequence.clone(), self.stored));
         }
         // Empty tables do not show that their sequence has granted any id.
         let has_mark = origin != Origin::StoredIds || mark > 0;

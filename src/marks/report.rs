@@ -102,11 +102,6 @@ pub(super) enum Warning {
     UnreadTable(String),
     #[error("the counter {0} is at {1}, but a row has the id {2}; the mark covers that row")]
     Behind(SequenceName, i128, u64),
-    #[error(
-        "a row has the id {1}, which a client repeats if it uses the ids below the next value of \
-         {0} as a block, as Hibernate does; see docs/guide/protocols.md#blocks-in-sql"
-    )]
-    InNextBlock(SequenceName, u64),
     #[error("{0}")]
     Caveat(&'static str),
 }

@@ -1,4 +1,4 @@
-//! Imports that leave a margin, fail in part or are ahead of the clock, and the notes on blocks and
+//! Imports that leave a margin, fail in part or are ahead of the clock, and the warning about
 //! caches.
 
 use std::path::Path;
@@ -356,7 +356,7 @@ async fn same_sequences_rejects_other_settings_until_they_are_set_as_hinted() {
     }
 
     node.run(import, &list("p,5,,50,800\np,52,,50,800"), 0);
-    assert_eq!([node.next("p"), node.next("p")], [101, 151]);
+    assert_eq!([node.next("p"), node.next("p")], [151, 201]);
 }
 
 #[tokio::test]
@@ -419,49 +419,16 @@ async fn rehearsal_warns_of_a_mark_far_ahead_of_the_clock() {
     assert!(!warns(now + 30_000 - 1_288_834_974_657));
 }
 
-const BLOCK_NOTE: &str = "protocols.md#blocks-in-sql";
-
 #[tokio::test]
-async fn commands_note_a_next_block_that_overlaps_their_value() {
-    let node = Fixture::start().await;
-    let notes = |words: &str, input: &str| node.run(words, input, 0).err.contains(BLOCK_NOTE);
-    let dump = |stored: u64| {
-        format!(
-            "CREATE SEQUENCE d INCREMENT 50; CREATE TABLE t (id int DEFAULT nextval('d'));
-             INSERT INTO t VALUES ({stored}); SELECT setval('d', 101);"
-        )
-    };
-    let new = "sequence,at_least,increment\nq,1000,50";
-
-    assert!(!notes("sequence create p --increment 50", ""));
-    assert!(notes("sequence import - --dry-run", &list(1_000)));
-    assert!(notes("sequence import -", &list(1_000)));
-    assert!(notes("sequence check -", &list(1_000)));
-    assert!(notes("sequence import -", new));
-    assert!(notes("sequence advance p 2000", ""));
-    assert!(notes("sequence create r --start 1001 --increment 50", ""));
-    assert!(notes("sequence import - --dry-run", &dump(120)));
-    node.run("sequence retire p", "", 0);
-    assert!(notes("sequence create p --increment 50", ""));
-
-    assert!(!notes("sequence advance p 2001", ""));
-    assert!(!notes("sequence check -", &list(2_000)));
-    assert!(!notes("sequence import - --dry-run", &dump(101)));
-    assert!(!notes("sequence create even --start 2 --increment 2", ""));
-    assert!(!notes("sequence create plain --start 1001", ""));
-    assert!(!notes("sequence advance plain 2000", ""));
-    assert_eq!([node.next("p"), node.next("q")], [2_051, 1_001]);
-}
-
-#[tokio::test]
-async fn block_note_counts_the_names_beyond_its_limit() {
+async fn warning_counts_the_names_beyond_its_limit() {
     let node = Fixture::start().await;
     let rows = Vec::from_iter((10..32).map(|number| format!("s{number},1000,50")));
-    let marks = format!("sequence,at_least,increment\n{}", rows.join("\n"));
+    let marks = format!("sequence,at_least,cache\n{}", rows.join("\n"));
+    node.run("sequence import -", &marks, 0);
 
-    let notes = node.run("sequence import -", &marks, 0).err;
+    let notes = node.run("sequence check -", &marks, 0).err;
 
-    assert!(notes.contains("s28, s29 and 2 more,"), "{notes}");
+    assert!(notes.contains("s28, s29 and 2 more;"), "{notes}");
 }
 
 #[tokio::test]

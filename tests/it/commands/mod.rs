@@ -3,6 +3,7 @@
 mod advice;
 mod basics;
 mod bench;
+mod blocks;
 mod configuration;
 mod durable_files;
 mod exports;

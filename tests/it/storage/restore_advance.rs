@@ -408,7 +408,7 @@ async fn floor_of_an_unknown_name_is_reported_and_applies_when_the_name_is_creat
         output.err
     );
     drill.run("sequence create albums --increment 2");
-    assert_eq!(drill.next("albums"), 501);
+    assert_eq!(drill.next("albums"), 503);
     drill.run("sequence create unlisted --max-value 1000");
     assert_eq!(drill.next("unlisted"), 101);
     assert_eq!(

@@ -875,8 +875,8 @@ async fn postgres_sequence_recipe_is_safe() {
 
 /// SQL that creates a sequence, its name in Highwater, and the first id that Highwater must grant.
 const NEXT_IDS: &[(&str, &str, u64)] = &[
-    ("CREATE SEQUENCE hilo INCREMENT 50; SELECT nextval('hilo'), nextval('hilo')", "hilo", 101),
-    ("CREATE SEQUENCE even INCREMENT 2; SELECT setval('even', 102)", "even", 104),
+    ("CREATE SEQUENCE hilo INCREMENT 50; SELECT nextval('hilo'), nextval('hilo')", "hilo", 151),
+    ("CREATE SEQUENCE even INCREMENT 2; SELECT setval('even', 102)", "even", 106),
     ("CREATE SCHEMA north; CREATE SEQUENCE north.bills; SELECT setval('north.bills', 20)", "north.bills", 21),
     ("CREATE SCHEMA south; CREATE SEQUENCE south.bills; SELECT setval('south.bills', 900)", "south.bills", 901),
     ("CREATE SEQUENCE unused START 7", "unused", 8),

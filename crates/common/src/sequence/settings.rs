@@ -126,6 +126,23 @@ impl Settings {
         (next <= self.max_value).then_some(next)
     }
 
+    /// Returns the mark that leaves room for a block above the id `used`.
+    ///
+    /// A client may use the `increment` ids that end at each value, as Hibernate's pooled optimizer
+    /// does. If the next value's block would hold `used`, that value becomes the mark.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn round_up(&self, used: u64) -> u64 {
+        // The mark 0 states that no id is used. A block holds only positive ids.
+        if used == 0 {
+            return used;
+        }
+        match self.next_above(Some(used)) {
+            Some(next) if next - used < self.increment.get() => next,
+            _ => used,
+        }
+    }
+
     /// Returns the number of values that remain above the mark `high`. It can be 2^64, hence
     /// `u128`.
     #[must_use]
@@ -228,6 +245,27 @@ mod tests {
         assert_eq!(by_ten.next_above(Some(14)), Some(15));
         assert_eq!(by_ten.next_above(Some(15)), Some(25));
         assert_eq!(by_ten.next_above(Some(95)), None);
+    }
+
+    #[test]
+    fn rounded_mark_skips_only_a_value_whose_block_holds_a_used_id() {
+        for (start, increment) in [(0, 1), (1, 1), (0, 7), (1, 7), (7, 7), (30, 7)] {
+            let settings = settings(start, increment, 60);
+            for used in 0..=70 {
+                let mark = settings.round_up(used);
+
+                let mut values = (start..=60).step_by(increment.try_into().unwrap());
+                let has_room =
+                    |value: &u64| used < *value && (used == 0 || used + increment <= *value);
+                assert_eq!(settings.next_above(Some(mark)), values.find(has_room));
+                assert!(mark == used || Some(mark) == settings.next_above(Some(used)));
+                assert_eq!(settings.round_up(mark), mark);
+            }
+        }
+        assert_eq!(
+            settings(1, 50, u64::MAX).round_up(u64::MAX - 1),
+            u64::MAX - 1
+        );
     }
 
     #[test]

@@ -32,6 +32,7 @@
 mod accounting;
 mod auth;
 mod auto_create;
+mod blocks;
 pub(crate) mod bulk;
 mod cached_leases;
 mod cluster;
@@ -66,6 +67,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::auth::{Caller, Permission, now_ms};
+pub(crate) use self::blocks::Rounding;
 pub(crate) use self::cluster::NotReady;
 pub(crate) use self::error::ServiceError;
 pub(crate) use self::handle::ServiceHandle;

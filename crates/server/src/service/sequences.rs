@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
 use super::quota::QuotaError;
-use super::{Execution, Permission, RequestContext, Service, ServiceError};
+use super::{Execution, Permission, RequestContext, Rounding, Service, ServiceError};
 use crate::batcher::SubmitError;
 use crate::table::{
     Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, RedoError, Refusal,
@@ -82,13 +82,18 @@ pub(crate) struct Advance<'a> {
     pub(crate) purpose: AdvancePurpose,
 }
 
-/// The meaning of an advance, which matters while a restore is pending.
+/// The meaning of an advance, which decides how far beyond its target the mark may rise.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum AdvancePurpose {
-    /// The ids up to the target are in use. The old cluster may have granted more from there.
+    /// The ids up to the target are in use, so the next block must be above it. The old cluster may
+    /// have granted more from there.
     #[default]
     Skip,
+    /// A listener's client has chosen the next value, so the target is not rounded up. The old
+    /// cluster may have granted more from there.
+    #[serde(skip)]
+    Position,
     /// The caller takes the ids above the previous mark, as it would with a lease.
     Grant,
 }
@@ -111,6 +116,13 @@ impl Service {
         time: Option<TimeLayout>,
         dry_run: DryRun,
     ) -> Result<Created, ServiceError> {
+        if time.is_none()
+            && let Some(created) = self
+                .create_above_floor(context, &sequence, settings, dry_run)
+                .await?
+        {
+            return Ok(created);
+        }
         let command = match time {
             Some(layout) => Command::CreateTimeBased {
                 sequence,
@@ -122,6 +134,46 @@ impl Service {
         match self.execute(context, command, dry_run).await? {
             Outcome::Created { fresh, sequence } => Ok(Created { fresh, sequence }),
             _ => Err(unexpected_outcome()),
+        }
+    }
+
+    /// Creates a counter by an import if a restore's floor would leave it no room for a block.
+    /// Returns `None` if it has not created the counter.
+    async fn create_above_floor(
+        &self,
+        context: RequestContext<'_>,
+        name: &SequenceName,
+        settings: Settings,
+        dry_run: DryRun,
+    ) -> Result<Option<Created>, ServiceError> {
+        if !self.may_have_restore_steps() {
+            return Ok(None);
+        }
+        self.authorize_change(context).await?;
+        let table = self.table_for_write(context.deadline).await?;
+        let Some(part) = self.import_above_floor(&table, name, settings) else {
+            return Ok(None);
+        };
+        let parts = vec![part]
+            .try_into()
+            .map_err(|_length| unexpected_outcome())?;
+        match self.import_together(context, parts, dry_run).await?.pop() {
+            Some(ImportOutcome::Done {
+                fresh: true, high, ..
+            }) => Ok(Some(Created {
+                fresh: true,
+                sequence: Sequence {
+                    settings,
+                    high,
+                    last_grant_index: None,
+                    retired: false,
+                    time: None,
+                },
+            })),
+            // Another client has created the sequence since the read.
+            Some(ImportOutcome::Done { .. }) => Ok(None),
+            Some(ImportOutcome::Refused(refusal)) => Err(ServiceError::Refused(refusal)),
+            None => Err(unexpected_outcome()),
         }
     }
 
@@ -190,16 +242,21 @@ impl Service {
         }: Advance<'_>,
         dry_run: DryRun,
     ) -> Result<Advanced, ServiceError> {
+        // Every release must compute the same key, so it has the target of the request.
+        let key = key.filter(|_| dry_run == DryRun::No);
+        let key = key.map(|key| KeyText::new(key, context.caller).of_advance(&sequence, to));
+        let to = match purpose {
+            AdvancePurpose::Skip => self.rounded_target(context, &sequence, to).await?,
+            AdvancePurpose::Position | AdvancePurpose::Grant => to,
+        };
         let command = match key {
-            Some(key) if dry_run == DryRun::No => Command::AdvanceKeyed {
-                key: KeyText::new(key, context.caller).of_advance(&sequence, to),
-                sequence,
-                to,
-            },
-            _ => Command::Advance { sequence, to },
+            Some(key) => Command::AdvanceKeyed { key, sequence, to },
+            None => Command::Advance { sequence, to },
         };
         let outcome = match purpose {
-            AdvancePurpose::Skip => self.execute(context, command, dry_run).await?,
+            AdvancePurpose::Skip | AdvancePurpose::Position => {
+                self.execute(context, command, dry_run).await?
+            }
             AdvancePurpose::Grant => {
                 self.authorize_change(context).await?;
                 self.execute_unadjusted(context, command, dry_run).await?
@@ -232,6 +289,19 @@ impl Service {
             }),
             _ => Err(unexpected_outcome()),
         }
+    }
+
+    /// Returns the target of an advance that leaves room for a block above `to`.
+    async fn rounded_target(
+        &self,
+        context: RequestContext<'_>,
+        name: &SequenceName,
+        to: u64,
+    ) -> Result<u64, ServiceError> {
+        context.caller.check(Permission::Admin)?;
+        // A stale table may lack the sequence, or have the increment from before its retirement.
+        let found = self.table_for_write(context.deadline).await?.get(name);
+        Ok(found.map_or(to, |found| found.settings.round_up(to)))
     }
 
     /// Advances a cached sequence to a value that its mark covers, which skips its windows if they
@@ -296,13 +366,13 @@ impl Service {
         &self,
         context: RequestContext<'_>,
         parts: ImportParts,
+        rounding: Rounding,
         dry_run: DryRun,
     ) -> Result<Vec<ImportOutcome>, ServiceError> {
-        if !self.may_have_restore_steps() {
-            return self.import_together(context, parts, dry_run).await;
-        }
         self.authorize_change(context).await?;
         let table = self.table_for_write(context.deadline).await?;
+        let mut parts = Vec::from(parts);
+        self.round_import(&table, &mut parts, rounding);
         let together = parts.iter().filter(|part| !table.imports_by_advance(part));
         let mut outcomes = match together.cloned().collect::<Vec<_>>().try_into() {
             Ok(together) => self.import_together(context, together, dry_run).await?,

@@ -4,14 +4,13 @@
 use highwater_client::Consistency;
 use highwater_common::wire::SequenceBody;
 
+use super::Change;
 use super::tables::describe_advance;
-use super::{Change, note_overlapping_blocks};
 use crate::cli::args::{block_on, parse_absolute};
 use crate::cli::confirmation;
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
-use crate::import::blocks::Values;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -32,22 +31,9 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
     }
     let client = change.connect.client()?;
     let changes = client.changes(change.run());
-    let name = &change.sequence;
-    let advance = block_on(async {
-        let advanced = changes.advance(name, args.to).await?;
-        // The advance has succeeded, so a failed read only omits the note.
-        let found = client
-            .reads(Consistency::Linearizable)
-            .sequence(name)
-            .await
-            .ok();
-        Ok((advanced, found))
-    });
-    let (advanced, found) = change.with_context(advance?)?;
+    let advance = changes.advance(&change.sequence, args.to);
+    let advanced = change.with_context(block_on(advance)?)?;
     change.note_dry_run(output);
-    if found.is_some_and(|found| Values::of(&found, advanced.high).overlap(args.to)) {
-        note_overlapping_blocks([name], output);
-    }
     output.data(describe_advance(&advanced, change.run()), &advanced)
 }
 

@@ -9,13 +9,13 @@ use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{Number, ProblemCode, SequenceStatusBody};
 use serde::Serialize;
 
+use super::list_names;
 use super::tables::describe_margins;
-use super::{list_names, note_overlapping_blocks};
 use crate::cli::args::{Connect, block_on};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::mark_files::{Dumps, FORMATS, read};
 use crate::cli::output::{Output, Table, or_dash};
-use crate::import::blocks::Values;
+use crate::import::blocks::next_block_holds;
 use crate::import::existing::{self, Existing, is_covered, value};
 use crate::import::margin::Margin;
 use crate::import::targets::resolve;
@@ -183,7 +183,7 @@ fn warn_of_covered_ids(marks: &[Mark], existing: &Existing, output: &Output) {
             cached.insert(&mark.sequence);
         }
         // A sequence that follows its source hands out the blocks that the source would have.
-        if !mark.follows_source() && Values::of(found, found.high).overlap(mark.at_least()) {
+        if !mark.follows_source() && next_block_holds(found, mark.at_least()) {
             overlapping.insert(&mark.sequence);
         }
     }
@@ -194,7 +194,13 @@ fn warn_of_covered_ids(marks: &[Mark], existing: &Existing, output: &Output) {
             list_names(&cached)
         ));
     }
-    note_overlapping_blocks(overlapping, output);
+    if !overlapping.is_empty() {
+        output.note(format_args!(
+            "warning: a client that uses the ids below each value as a block, as Hibernate does, \
+             can repeat listed ids of {}; to leave room for a block, advance each to its listed id",
+            list_names(&overlapping)
+        ));
+    }
 }
 
 /// Finds out why a name was not among the existing sequences.

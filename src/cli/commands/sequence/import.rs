@@ -15,14 +15,13 @@ use highwater_common::wire::{ImportResult, ImportedBody, SequenceStatusBody};
 use serde::Serialize;
 
 use super::tables::describe_margins;
-use super::{DRY_RUN_NOTE, list_names, note_overlapping_blocks};
+use super::{DRY_RUN_NOTE, list_names};
 use crate::cli::args::{Connect, block_on};
 use crate::cli::diagnostic::hints;
 use crate::cli::error::{CliError, Exit, problem_exit};
 use crate::cli::humanize::short_duration;
 use crate::cli::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
 use crate::cli::output::{Format, Output};
-use crate::import::blocks::Values;
 use crate::import::entries::{Destination, Sent, combine};
 use crate::import::existing::{self, Existing, is_covered, value};
 use crate::import::margin::{self, Margin, NamedSize, Sizes};
@@ -206,21 +205,17 @@ async fn apply(
         commands: &commands,
         run,
         existing: &existing,
+        margins: &margins,
     };
     let (status, results) = import(destination, &marks, output).await?;
 
-    let mut overlapping = Vec::new();
     for (mark, imported) in marks.iter().zip(&results) {
         let before = existing.get(&mark.sequence);
         if let Some(warning) = warning(mark, imported, before) {
             output.note(format_args!("{}: warning: {warning}", mark.location));
         }
-        if overlaps(mark, imported, before) {
-            overlapping.push(&mark.sequence);
-        }
     }
     warn_of_lower_bounds(&marks, &existing, output);
-    note_overlapping_blocks(overlapping, output);
     for line in interleaved.warnings(&marks, client, &commands, run).await {
         output.note(line);
     }
@@ -356,24 +351,6 @@ fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
     }
 }
 
-/// Returns whether the sequence's next block has an id that the line covers. `before` is the
-/// sequence before the import, if it existed.
-fn overlaps(mark: &Mark, imported: &ImportedBody, before: Option<&SequenceStatusBody>) -> bool {
-    // The line has set no mark.
-    if mark.value.is_none() || imported.high.is_none() {
-        return false;
-    }
-    // The next block is the one that the source would have handed out.
-    if mark.follows_source() {
-        return false;
-    }
-    let values = match before {
-        Some(before) => Values::of(before, imported.high),
-        None => Values::of_new(&mark.settings, imported.high),
-    };
-    values.overlap(mark.at_least())
-}
-
 /// Returns a warning if a name stays below the mark, or its sequence moves far ahead of the clock.
 /// `before` is the sequence before the import, if it existed.
 fn warning(
@@ -407,7 +384,7 @@ fn warning(
     ))
 }
 
-/// Imports the list in chunks of one commit each. Prints rejected lines immediately, because a
+/// Imports the list in chunks. Prints rejected lines immediately, because a
 /// later chunk may fail.
 async fn import(
     destination: Destination<'_>,

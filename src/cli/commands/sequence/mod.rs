@@ -79,6 +79,8 @@ Examples:
 The high-water mark never decreases. A value at or below it skips only cached
 ids. Clients keep the ids that they have already leased.
 
+With an increment above 1, the mark is rounded up to a value of the sequence.
+
 On a terminal, an advance that would use up more than half of the remaining ids
 asks for confirmation. If you decline, the exit code is 2.";
 const RETIRE_EXAMPLES: &str = "\
@@ -95,7 +97,7 @@ twice is not an error.";
 const DRY_RUN_NOTE: &str = "dry run: nothing was changed";
 
 /// The number of sequences that a note names. It counts the others.
-/// Test: `block_note_counts_the_names_beyond_its_limit`.
+/// Test: `warning_counts_the_names_beyond_its_limit`.
 const NOTE_NAMES_MAX: usize = 20;
 
 #[derive(Debug, clap::Args)]
@@ -275,7 +277,11 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     };
     args.change.print_result(output, text, &created)?;
     if change != ChangeStatus::NotNeeded && first_block_overlaps(&created) {
-        note_overlapping_blocks([sequence], output);
+        output.note(format_args!(
+            "note: a client that uses the ids below each value as a block, as Hibernate does, can \
+             repeat stored ids of {sequence}, unless you advance it to the highest one; see \
+             docs/guide/protocols.md#blocks-in-sql"
+        ));
     }
     Ok(())
 }
@@ -287,21 +293,7 @@ fn first_block_overlaps(created: &SequenceBody) -> bool {
     let skips_values = existing::value(created.increment) < start;
     let below_start = if skips_values { start - 1 } else { 0 };
     let high = created.high.and_then(Number::get).unwrap_or(0);
-    blocks::Values::of(created, created.high).overlap(high.max(below_start))
-}
-
-/// Prints the note for the sequences whose next block overlaps, if there are any.
-fn note_overlapping_blocks<'a>(names: impl IntoIterator<Item = &'a SequenceName>, output: &Output) {
-    let names = BTreeSet::from_iter(names);
-    if names.is_empty() {
-        return;
-    }
-    output.note(format_args!(
-        "note: a client that uses the ids below each value as a block, as Hibernate does, can \
-         repeat stored ids of {}, unless the mark includes one more block; see \
-         docs/guide/protocols.md#blocks-in-sql",
-        list_names(&names)
-    ));
+    blocks::next_block_holds(created, high.max(below_start))
 }
 
 /// Joins the names for a note.

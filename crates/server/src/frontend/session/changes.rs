@@ -131,7 +131,7 @@ impl ClientSession {
             sequence: name.clone(),
             to,
             key: None,
-            purpose: AdvancePurpose::Skip,
+            purpose: AdvancePurpose::Position,
         };
         let result = Box::pin(service.advance(context, advance, DryRun::No)).await;
         request.audited(&format!("advance {name} to={to}"), result)

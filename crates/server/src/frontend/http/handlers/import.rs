@@ -4,28 +4,47 @@
 use axum::http::StatusCode;
 use axum::response::Response;
 use highwater_common::wire::{ImportBody, ImportResult, ImportedBody, ImportsBody, Number};
+use serde::Deserialize;
 
-use super::sequences::{ANY_VALUE, ChangeOptions, bounded, settings};
+use super::sequences::{ANY_VALUE, bounded, respond, settings};
 use crate::frontend::http::error::ApiError;
-use crate::frontend::http::extract::WriteRequest;
+use crate::frontend::http::extract::{Timeout, WriteOptions, WriteRequest};
 use crate::frontend::http::json::{List, Object};
-use crate::service::ServiceError;
+use crate::service::{DryRun, Rounding, ServiceError};
 use crate::table::{ImportOutcome, ImportPart, ImportParts, NamedSettings};
 
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ImportOptions {
+    #[serde(default)]
+    timeout: Timeout,
+    #[serde(default)]
+    dry_run: DryRun,
+    #[serde(default)]
+    rounding: Rounding,
+}
+
+impl WriteOptions for ImportOptions {
+    fn timeout(&self) -> Timeout {
+        self.timeout
+    }
+}
+
 pub(crate) async fn import(
-    mut write: WriteRequest<ChangeOptions, List<Object<ImportBody>>>,
+    mut write: WriteRequest<ImportOptions, List<Object<ImportBody>>>,
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
     let parts = parts(std::mem::take(&mut write.body))?;
     let names: Vec<String> = parts.iter().map(|part| part.sequence.to_string()).collect();
     let service = &write.service;
     let dry_run = write.options.dry_run;
-    let outcomes = service.import(write.context(), parts, dry_run).await?;
+    let imported = service.import(write.context(), parts, write.options.rounding, dry_run);
+    let outcomes = imported.await?;
     let parts = names.into_iter().zip(outcomes);
     let body = ImportsBody {
         sequences: parts.map(|(name, part)| describe(name, part)).collect(),
     };
-    Ok(write.respond(StatusCode::OK, body))
+    Ok(respond(dry_run, StatusCode::OK, body))
 }
 
 fn parts(List(bodies): List<Object<ImportBody>>) -> Result<ImportParts, ApiError> {

@@ -24,7 +24,7 @@ pub(crate) struct ChangeOptions {
     #[serde(default)]
     timeout: Timeout,
     #[serde(default)]
-    pub(super) dry_run: DryRun,
+    dry_run: DryRun,
 }
 
 impl WriteOptions for ChangeOptions {
@@ -69,12 +69,12 @@ impl WriteOptions for AlterOptions {
 }
 
 impl<B> WriteRequest<ChangeOptions, B> {
-    pub(super) fn respond(&self, status: StatusCode, body: impl Serialize) -> Response {
+    fn respond(&self, status: StatusCode, body: impl Serialize) -> Response {
         respond(self.options.dry_run, status, body)
     }
 }
 
-fn respond(dry_run: DryRun, status: StatusCode, body: impl Serialize) -> Response {
+pub(super) fn respond(dry_run: DryRun, status: StatusCode, body: impl Serialize) -> Response {
     match dry_run {
         DryRun::No => (status, Json(body)).into_response(),
         DryRun::Yes => {

@@ -78,14 +78,17 @@ fn sequences() -> Vec<Operation> {
         Operation::new(POST, ALL, "importSequences")
             .summary("Import sequences with their high-water marks")
             .details("Creates missing sequences and raises marks. Each entry has its own result.")
-            .options(&["timeout", "dry_run"])
+            .options(&["timeout", "dry_run", "rounding"])
             .request_body(RequestBody::List(typed!(ImportBody), IMPORT_PARTS_MAX))
             .responses(200, ResponseBody::Json(typed!(ImportsBody)))
             .errors(COMMIT_ERRORS)
             .errors(&[InvalidName, UpgradeUnfinished]),
         Operation::new(POST, "/v1/sequences/{name}/advance", "advanceSequence")
             .summary("Raise a sequence's high-water mark")
-            .details("Later leases get only higher ids. The mark never decreases.")
+            .details(
+                "Later leases get only higher ids. The mark never decreases. With an increment above \
+                 1, it is rounded up to a value of the sequence.",
+            )
             .options(&["timeout", "dry_run", "purpose", "idempotency_key"])
             .request_body(RequestBody::Object(typed!(AdvanceBody)))
             .responses(200, ResponseBody::Json(typed!(AdvancedBody)))

@@ -1,0 +1,210 @@
+//! Advances, imports and floors leave room for the block of ids that ends at the next value.
+
+use highwater::client::FakeCluster;
+use serde_json::json;
+
+use super::imports::Fixture;
+use crate::support::cli::{highwater, highwater_with_stdin};
+use crate::support::cluster::send;
+
+/// The `start`, the `increment`, the highest used id, and the resulting mark and next value.
+const CASES: [[u64; 5]; 9] = [
+    // The next block is already above the used id.
+    [1, 1, 1_000, 1_000, 1_001],
+    [1, 50, 1_001, 1_001, 1_051],
+    [1, 50, 0, 0, 1],
+    [1_001, 50, 500, 500, 1_001],
+    [1_001, 50, 951, 951, 1_001],
+    // The next block would hold it.
+    [1, 50, 1_000, 1_001, 1_051],
+    [1, 50, 952, 1_001, 1_051],
+    [1_001, 50, 952, 1_001, 1_051],
+    [2, 2, 7, 8, 10],
+];
+
+/// Creates a sequence for each case. Its name is `prefix` and the number of the case.
+fn create_all(node: &Fixture, prefix: &str) {
+    for (case, [start, increment, ..]) in CASES.into_iter().enumerate() {
+        let settings = format!("--start {start} --increment {increment}");
+        node.run(&format!("sequence create {prefix}{case} {settings}"), "", 0);
+    }
+}
+
+/// Returns a list with each case for each prefix.
+fn list(prefixes: &[&str]) -> String {
+    let mut lines = vec!["sequence,at_least,start,increment".to_owned()];
+    for (case, [start, increment, used, ..]) in CASES.into_iter().enumerate() {
+        let line = |prefix| format!("{prefix}{case},{used},{start},{increment}");
+        lines.extend(prefixes.iter().map(line));
+    }
+    lines.join("\n")
+}
+
+fn assert_next_values(node: &Fixture, prefix: &str) {
+    for (case, [.., next]) in CASES.into_iter().enumerate() {
+        assert_eq!(
+            node.next(&format!("{prefix}{case}")),
+            next,
+            "{prefix}{case}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn advance_rounds_its_mark_up_once() {
+    let node = Fixture::start().await;
+    create_all(&node, "s");
+
+    for (case, [_, _, used, mark, _]) in CASES.into_iter().enumerate() {
+        let advance = |more| node.run(&format!("sequence advance s{case} {used}{more}"), "", 0);
+        let planned = format!("s{case} would advance to {mark}\n");
+        assert_eq!(advance(" --dry-run").out, planned);
+        let advanced = advance("");
+        assert_eq!(advanced.out, format!("s{case} advanced to {mark}\n"));
+        assert_eq!(advanced.err, "");
+        assert_eq!(advance("").out, format!("s{case} stays at {mark}\n"));
+    }
+
+    assert_next_values(&node, "s");
+}
+
+#[tokio::test]
+async fn fake_cluster_rounds_an_advance_like_a_node() {
+    for [start, increment, used, mark, _] in CASES {
+        let client = FakeCluster::new().client_builder().build().unwrap();
+        let name = "s".parse().unwrap();
+        let settings = json!({"start": start, "increment": increment});
+        let settings = serde_json::from_value(settings).unwrap();
+        client.create_sequence(&name, &settings).await.unwrap();
+
+        let advanced = client.advance(&name, used).await.unwrap();
+
+        assert_eq!(advanced.high.unwrap().get(), Some(mark));
+    }
+}
+
+#[tokio::test]
+async fn import_rounds_the_marks_of_new_and_existing_sequences_up_once() {
+    let node = Fixture::start().await;
+    create_all(&node, "old");
+    let marks = list(&["old", "new"]);
+
+    let imported = node.run("sequence import -", &marks, 0);
+    let repeated = node.run("sequence import -", &marks, 0);
+
+    assert!(!imported.err.contains("block"), "{}", imported.err);
+    assert_eq!(repeated.out, "0 created, 0 advanced, 18 unchanged\n");
+    assert_next_values(&node, "old");
+    assert_next_values(&node, "new");
+}
+
+#[tokio::test]
+async fn import_request_uses_the_increment_of_the_sequence_unless_it_is_exact() {
+    let node = Fixture::start().await;
+
+    for (name, query, next) in [("exact", "?rounding=none", 1_001), ("rounded", "", 1_051)] {
+        let entries = json!([
+            {"sequence": name, "at_least": 1, "increment": 50},
+            {"sequence": name, "at_least": 1_000},
+        ]);
+        let url = format!("{}/v1/sequences{query}", node.url);
+
+        send("POST", &url, &entries.to_string(), &[]).await;
+
+        assert_eq!(node.next(name), next);
+    }
+}
+
+#[tokio::test]
+async fn dump_continues_with_the_next_value_of_its_source_unless_that_block_has_a_stored_id() {
+    let node = Fixture::start().await;
+
+    for (name, stored, next) in [("below", 101, 151), ("inside", 120, 201)] {
+        let dump = format!(
+            "CREATE SEQUENCE {name} INCREMENT 50; CREATE TABLE t (id int DEFAULT nextval('{name}'));
+             CREATE SEQUENCE {name}_plain; SELECT setval('{name}_plain', 7);
+             INSERT INTO t VALUES ({stored}); SELECT setval('{name}', 101);"
+        );
+
+        node.run("sequence import -", &dump, 0);
+
+        assert_eq!(node.next(name), next);
+        assert_eq!(node.next(&format!("{name}_plain")), 8);
+    }
+}
+
+#[tokio::test]
+async fn advance_above_the_last_value_exhausts_the_sequence_without_an_error() {
+    let node = Fixture::start().await;
+    node.run("sequence create p --increment 50 --max-value 1000", "", 0);
+
+    let advanced = node.run("sequence advance p 990", "", 0);
+
+    assert_eq!(advanced.out, "p advanced to 990\n");
+}
+
+#[tokio::test]
+async fn exact_mark_survives_its_import_until_the_advance_that_check_suggests() {
+    let node = Fixture::start().await;
+    node.run("sequence create p --increment 50", "", 0);
+    let url = format!("{}/v1/sequences/p/advance?purpose=grant", node.url);
+    let granted = send("POST", &url, r#"{"to":1000}"#, &[]).await;
+    assert_eq!(granted.field("high"), "1000");
+    let marks = "sequence,at_least\np,1000";
+
+    let imported = node.run("sequence import -", marks, 0);
+    let warning = node.run("sequence check -", marks, 0).err;
+
+    assert_eq!(imported.out, "0 created, 0 advanced, 1 unchanged\n");
+    assert!(warning.contains("advance each to its listed"), "{warning}");
+    node.run("sequence advance p 1000", "", 0);
+    assert_eq!(node.run("sequence check -", marks, 0).err, "");
+    assert_eq!(node.next("p"), 1_051);
+}
+
+#[tokio::test]
+async fn create_notes_a_first_block_that_may_hold_used_ids() {
+    let node = Fixture::start().await;
+    let notes = |words: &str| {
+        let created = node.run(&format!("sequence create {words}"), "", 0);
+        created.err.contains("protocols.md#blocks-in-sql")
+    };
+
+    assert!(!notes("p --increment 50"));
+    assert!(!notes("even --start 2 --increment 2"));
+    assert!(!notes("plain --start 1001"));
+    assert!(notes("r --start 1001 --increment 50"));
+    node.run("sequence advance plain 2000", "", 0);
+    node.run("sequence retire plain", "", 0);
+    assert!(notes("plain --increment 50"));
+
+    node.run("sequence advance plain 2000", "", 0);
+    assert_eq!(node.next("plain"), 2_051);
+}
+
+#[tokio::test]
+async fn floor_leaves_room_in_sequences_that_the_backup_has_or_lacks() {
+    let old = Fixture::start().await;
+    create_all(&old, "saved");
+    let node = Fixture::start_after(async |data_dir| {
+        let backup = data_dir.with_file_name("backup").display().to_string();
+        assert_eq!(highwater(&["backup", &backup, "--url", &old.url]).exit, 0);
+        let target = format!("--data-dir={}", data_dir.display());
+        let stopped = "--old-cluster-is-stopped";
+        let restore = ["restore", &backup, &target, "--floors=-", stopped, "--yes"];
+        let restored = highwater_with_stdin(&restore, &list(&["saved", "created", "imported"]));
+        assert_eq!(restored.exit, 0, "{}", restored.err);
+    })
+    .await;
+
+    create_all(&node, "created");
+    for (case, [start, increment, ..]) in CASES.into_iter().enumerate() {
+        let entry =
+            format!("sequence,at_least,start,increment\nimported{case},0,{start},{increment}");
+        node.run("sequence import -", &entry, 0);
+    }
+
+    for prefix in ["saved", "created", "imported"] {
+        assert_next_values(&node, prefix);
+    }
+}
