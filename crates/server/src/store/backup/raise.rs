@@ -137,8 +137,15 @@ impl RaisePolicy {
         // A time-based mark rises to the current time.
         let by_clock = sequence.position(self.now_ms);
 
+        // A floor or evidence may be a stored id, which the next value's block must not hold.
+        let used = floor.max(evidence.map(|evidence| evidence.value));
+        let by_block = used.map(|used| sequence.settings.round_up(used));
+
         // The highest result takes effect. `None`, which is no mark, is below every value.
-        let raised = by_advance_or_floor.max(by_evidence).max(by_clock);
+        let raised = by_advance_or_floor
+            .max(by_evidence)
+            .max(by_clock)
+            .max(by_block);
         tracing::debug!(
             sequence = %name,
             mark = sequence.high,
