@@ -286,7 +286,7 @@ impl State {
         let entry = self.entry(name)?;
         let previous = entry.high;
         let form = entry.settings.id_form();
-        entry.high = previous.max(to);
+        entry.high = previous.max(to.map(|to| entry.settings.round_up(to)));
         let to_number = |mark: u64| Number::new(mark, form);
         let advanced = AdvancedBody {
             sequence: name.clone(),
