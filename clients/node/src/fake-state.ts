@@ -67,12 +67,19 @@ function describe(status: number, name: string, sequence: FakeSequence): HttpRes
   return respond(status, { sequence: name, ...settings, ...state, ahead_ms: lead && Math.max(lead, 0) });
 }
 
+/** Returns the next value if its block, the `increment` ids that end at it, would hold the id `used`. */
+function roundUp({ start, increment, max_value }: Settings, used: bigint): bigint {
+  const next = used < start ? start : used + increment - ((used - start) % increment);
+  return used > 0n && next - used < increment && next <= max_value ? next : used;
+}
+
 function advance(name: string, sequence: FakeSequence, to: bigint): HttpResponse {
   const { high: previous, settings } = sequence;
   if (to > settings.max_value) {
     return reject(409, "above_max_value", `cannot advance to ${to}: max_value is ${settings.max_value}`);
   }
-  if (previous === null || previous < to) sequence.high = to;
+  const mark = roundUp(settings, to);
+  if (previous === null || previous < mark) sequence.high = mark;
   return respond(200, { sequence: name, previous, high: sequence.high, changed: sequence.high !== previous });
 }
 

@@ -73,6 +73,11 @@ class _Settings:
             raise _Rejection(400, "invalid_body", f"cache is out of range: expected 0 to {_COUNT_MAX}")
         return settings
 
+    def round_up(self, used: int) -> int:
+        """Returns the next value if its block, the `increment` ids that end at it, would hold the id `used`."""
+        value = self.start if used < self.start else used + (self.start - used) % self.increment
+        return value if used > 0 and value - used < self.increment and value <= self.max_value else used
+
     def count_up_to(self, value: int | None) -> int:
         """Returns the number of the sequence's ids that are not above `value`."""
         if value is None or value < self.start:
@@ -173,7 +178,7 @@ class FakeNode:
             detail = f"cannot advance to {to}: max_value is {sequence.settings.max_value}"
             raise _Rejection(409, "above_max_value", detail)
         previous = sequence.high
-        high = sequence.high = max(to, previous or 0)
+        high = sequence.high = max(sequence.settings.round_up(to), previous or 0)
         reply = Reply(200, {"sequence": name, "previous": previous, "high": high, "changed": high != previous})
         if key is not None:
             self._advances[key] = reply

@@ -64,6 +64,8 @@ CALLS = (
     lambda client: client.sequence("b").next_ids(7),
     lambda client: client.sequence("b").next_id(),
     lambda client: client.show("b"),
+    lambda client: client.create_sequence("f", start=101, increment=50, max_value=1000),
+    *[lambda client, to=to: client.advance("f", to) for to in (0, 20, 52, 151, 152, 990)],
     lambda client: client.create_sequence("c", start=2**63, max_value=2**64 - 1),
     lambda client: client.advance("c", 7),
     lambda client: client.sequence("c").next_ids(2),
