@@ -45,6 +45,8 @@ pub(crate) struct SequenceSummary {
     /// Grants and advances whose result does not match the request.
     pub(crate) malformed: Findings,
     pub(crate) key_conflicts: Findings,
+    /// The advance that raised the mark furthest above its target, and that distance.
+    furthest_rounding: Option<(Op, u64)>,
 }
 
 /// The number of lines of each kind.
@@ -132,6 +134,7 @@ impl Ingester {
             cached: false,
             malformed: Findings::default(),
             key_conflicts: Findings::default(),
+            furthest_rounding: None,
         });
         number
     }
@@ -152,6 +155,7 @@ impl Ingester {
         let mut by_key = by_key.sorted()?;
         let mut sequences = mem::take(&mut self.sequences);
         for (number, sequence) in (0..).zip(&mut sequences) {
+            sequence.check_rounding();
             while let Some(first) = by_key.next_of(number)? {
                 let mut key = KeyGroup::default();
                 let mut next = Some(first);
@@ -260,9 +264,14 @@ impl SequenceSummary {
                     high: Some(high),
                     ..base
                 };
-                if previous.max(Some(to)) != Some(high) {
+                let least = previous.unwrap_or(0).max(to);
+                if high < least {
                     self.record_malformed(&advance, &advance);
                     return None;
+                }
+                let furthest = self.furthest_rounding.map_or(0, |(_, distance)| distance);
+                if least < high && furthest < high - to {
+                    self.furthest_rounding = Some((advance, high - to));
                 }
                 Some(advance)
             }
@@ -278,6 +287,17 @@ impl SequenceSummary {
                     ..base
                 })
             }
+        }
+    }
+
+    /// Records an advance as malformed if it was rounded up by an increment or more. Call it only
+    /// after all lines have been ingested.
+    fn check_rounding(&mut self) {
+        if let Some((advance, distance)) = self.furthest_rounding
+            && let Some(increment) = self.lattice.increment()
+            && increment.get() <= distance
+        {
+            self.record_malformed(&advance, &advance);
         }
     }
 

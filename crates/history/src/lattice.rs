@@ -88,6 +88,11 @@ impl Lattice {
         })
     }
 
+    /// Returns the increment, if a grant has revealed it.
+    pub(crate) fn increment(&self) -> Option<NonZeroU64> {
+        self.reference.map(|(_, increment)| increment)
+    }
+
     /// Returns whether a grant has revealed the increment.
     pub(crate) fn is_known(&self) -> bool {
         self.reference.is_some()

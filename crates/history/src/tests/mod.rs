@@ -503,6 +503,22 @@ fn no_op_advance_is_checked_as_a_read() {
 }
 
 #[test]
+fn advance_may_round_its_target_up_by_less_than_an_increment() {
+    let history = |to| {
+        check(&[
+            stepped((1, 2), (5, 15), 10),
+            advance((3, 4), to, Some(15), 35),
+        ])
+    };
+
+    assert_eq!(history(26).verdict(), Verdict::Holds);
+    assert_eq!(
+        reported(&history(25)),
+        [(ViolationKind::Malformed, vec![2])]
+    );
+}
+
+#[test]
 fn advance_to_wrong_mark_is_malformed() {
     let report = check(&[advance((1, 2), 100, Some(3), 99)]);
 

@@ -153,7 +153,9 @@ impl Counter {
                 AdvanceOutcome::Advanced { previous, high } => {
                     after.mark = Some(Some(*high));
                     let fits = self.mark.is_none() || self.mark == Some(*previous);
-                    let is_right = (*previous).max(Some(*to)) == Some(*high);
+                    let least = previous.unwrap_or(0).max(*to);
+                    let is_rounded = least < *high && high - to < values.increment;
+                    let is_right = least == *high || is_rounded;
                     return (fits && is_right).then_some(after);
                 }
                 AdvanceOutcome::Unknown => {
