@@ -74,8 +74,8 @@ export function inMemory(t, urls, respond, options = {}) {
 /** Starts a cluster of one node. `access` holds the CLI options that reach it. */
 export async function startNode(t, { args = [], access = [], scheme = "http", data = join(directory(), "data") } = {}) {
   const addresses = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"];
-  const node = ["serve", "--require-init=false", "--data-dir", data, ...addresses, ...args];
-  const [command, ...rest] = [...DIES_WITH_TEST, PROGRAM, ...node];
+  const serveArgs = ["serve", "--require-init=false", "--data-dir", data, ...addresses, ...args];
+  const [command, ...rest] = [...DIES_WITH_TEST, PROGRAM, ...serveArgs];
   const child = spawn(command, rest, { stdio: ["ignore", "ignore", "pipe"] });
   let log = "";
   child.stderr.on("data", (chunk) => (log += chunk));
