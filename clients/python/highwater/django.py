@@ -24,7 +24,8 @@ from django.dispatch import receiver
 from django.utils.asyncio import async_unsafe
 from django.utils.hashable import make_hashable
 
-from . import NAME, Client
+from . import Client
+from ._constants import NAME
 from ._first_use import take_id
 
 __all__ = ["IdField", "get_client"]

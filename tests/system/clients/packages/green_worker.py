@@ -165,7 +165,7 @@ def first_node_hangs():
 def hedges_past_a_hung_node(**options):
     """The refill's thread waits for two sockets."""
     patch(**options)
-    importlib.import_module("highwater").FIRST_SHARE = 0.05
+    importlib.import_module("highwater._constants").FIRST_SHARE = 0.05
     with importlib.import_module("socket").create_server(("127.0.0.1", 0)) as hung:
         scheme = os.environ["HIGHWATER_URL"].partition(":")[0]
         photos = connect(f"{scheme}://127.0.0.1:{hung.getsockname()[1]}")
