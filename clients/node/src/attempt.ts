@@ -55,8 +55,6 @@ export interface ApiRequest {
   readonly deadline?: Deadline;
   /** The nodes at which an attempt of the same call counted as failed when this one started. */
   readonly failedNodes?: readonly string[] | undefined;
-  /** The URLs and last addresses that have passed the check. All attempts of a call share this set. */
-  readonly passedAddresses?: Set<string>;
   readonly onHedge?: HttpRequest["onHedge"];
 }
 
@@ -66,7 +64,6 @@ export interface Target {
   readonly cluster?: string | undefined;
   /** The one address of the node's host to use, on a connection that is not pooled. */
   readonly address?: string | undefined;
-  readonly checkLastAddress?: HttpRequest["checkLastAddress"];
 }
 
 export type SendAttempt = (node: string, request: ApiRequest, timeoutMs: number) => Promise<Success | Failure>;
@@ -198,7 +195,6 @@ export class Sender {
       signal: request.signal,
       knowsCluster: this.#cluster() !== undefined,
       address: target?.address,
-      checkLastAddress: target?.checkLastAddress,
       onHedge: request.onHedge,
     };
   }

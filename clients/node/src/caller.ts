@@ -15,12 +15,6 @@ const FIRST_ATTEMPTS_IN_FLIGHT_MAX = 64;
 /** How long a queued call waits beyond its deadline, so that a check that ends then can still report its cause. */
 const ADMISSION_GRACE_MS = 20;
 
-function unlessAborted<T>(signal: Call<T>["signal"], start: () => Promise<T>): Promise<T> {
-  if (signal?.aborted) return Promise.reject(signal.reason);
-  const work = start();
-  return signal ? interruptible(work, (reject) => onAbort(signal, () => reject(signal.reason))) : work;
-}
-
 export class Caller {
   readonly deadlineMs: number;
   readonly #cluster: Cluster;
@@ -32,13 +26,12 @@ export class Caller {
     this.#cluster = { ...cluster, retries: new RetryBudget() };
   }
 
-  call<T>(call: Call<T>, until = call.deadline?.until ?? now() + this.deadlineMs): Promise<T> {
-    return unlessAborted(call.signal, () => this.#run(call, until));
-  }
-
-  /** Waits for the check of the node list, so that a call with a shorter deadline does not cut it short. */
-  ensureChecked(until: number, signal: Call<unknown>["signal"]): Promise<void> {
-    return unlessAborted(signal, async () => (await this.#admit(until))());
+  call<T>(call: Call<T>): Promise<T> {
+    const until = call.deadline?.until ?? now() + this.deadlineMs;
+    const { signal } = call;
+    if (signal?.aborted) return Promise.reject(signal.reason);
+    const work = this.#run(call, until);
+    return signal ? interruptible(work, (reject) => onAbort(signal, () => reject(signal.reason))) : work;
   }
 
   async #run<T>(call: Call<T>, until: number): Promise<T> {

@@ -49,8 +49,7 @@ const CLIENT_OPTIONS = ["deadlineMs", "token", "tokenFile", "caFile", "clusterId
 
 type InternalOptions = ClientOptions & { [TRANSPORT]?: Transport };
 
-interface Change<T> extends Pick<Call<T>, "method" | "path" | "body"> {
-  readonly chooseKey?: (limits: Limits, onSend: () => void) => Promise<string | undefined>;
+interface Change<T> extends Pick<Call<T>, "method" | "path" | "body" | "key"> {
   readonly convert: (body: JsonObject) => T;
 }
 
@@ -177,12 +176,8 @@ export class Client {
   advance(name: string, to: Integer): Promise<Advanced>;
   async advance(name: string, to: Integer, ...extra: unknown[]): Promise<Advanced> {
     const path = `${sequencePath(checkName(name))}/advance`;
-    const target = BigInt(checkInteger("to", to, 0, ID_MAX));
-    // With a key, a node before release 0.6.0 would skip the rest of the cached window.
-    const chooseKey = async (limits: Limits, onSend: () => void) =>
-      (await this.#leases.hasCachedUpTo(name, target, limits, onSend)) ? undefined : advanceKey();
-    const body = { to: String(target) };
-    return this.#change(name, { method: "POST", path, body, chooseKey, convert: toAdvanced }, extra);
+    const body = { to: String(checkInteger("to", to, 0, ID_MAX)) };
+    return this.#change(name, { method: "POST", path, body, key: advanceKey(), convert: toAdvanced }, extra);
   }
 
   /** Retires a sequence, and discards this client's buffered ids of it. */
@@ -241,7 +236,7 @@ export class Client {
   }
 
   /** Sends a change, then discards the buffered ids unless the sequence is certainly unchanged. */
-  async #change<T>(name: string, { convert, chooseKey, ...request }: Change<T>, extra: unknown[]): Promise<T> {
+  async #change<T>(name: string, { convert, ...request }: Change<T>, extra: unknown[]): Promise<T> {
     const options = trailingOptions(extra);
     const { signal } = options;
     let hasChanged = false;
@@ -257,10 +252,7 @@ export class Client {
     };
     const call = { ...request, signal, parse, onSend, onUnknown };
     try {
-      return await this.#run(options, async (limits) => {
-        const key = chooseKey && (await chooseKey(limits, onSend));
-        return this.#caller.call({ ...call, key, deadline: limits.deadline });
-      });
+      return await this.#run(options, ({ deadline }) => this.#caller.call({ ...call, deadline }));
     } finally {
       if (hasChanged || hasUnknownAttempt || (wasSent && signal?.aborted)) this.#dropBuffer(name);
     }

@@ -21,7 +21,7 @@ function haveSameAddresses(one: readonly string[], other: readonly string[]): bo
 
 export class Connection implements Origin {
   dnsProblem: string | undefined;
-  /** Set when TCP has connected, or when the check of a last address begins. */
+  /** Set when TCP has connected. */
   address: string | undefined;
   /** The addresses to connect to. Rejects with the error of the lookup. */
   readonly addresses: Promise<readonly string[]>;
@@ -44,7 +44,7 @@ export class Connection implements Origin {
     this.#host = host;
     this.addresses = answer
       ? Promise.resolve(answer)
-      : resolver.choose(host, request, this.#abandonment.signal).then((choice) => this.#use(choice, request));
+      : resolver.choose(host, request, this.#abandonment.signal).then((choice) => this.#use(choice));
   }
 
   static of(socket: Socket): Connection | undefined {
@@ -79,14 +79,11 @@ export class Connection implements Origin {
     else socket.once("free", () => evict(socket));
   }
 
-  async #use({ addresses, dnsProblem }: Choice, { checkLastAddress }: HttpRequest): Promise<readonly string[]> {
+  #use({ addresses, dnsProblem }: Choice): readonly string[] {
     this.dnsProblem = dnsProblem;
-    if (dnsProblem === undefined) return addresses;
-    this.#unwatch = this.#resolver.watch(this.#host, (answer) => this.#review(addresses, answer));
-    if (!checkLastAddress) return addresses;
-    this.address = addresses[0];
-    if (!(await checkLastAddress(this))) throw new Error("it has failed its check");
-    return addresses.slice(0, 1);
+    if (dnsProblem !== undefined)
+      this.#unwatch = this.#resolver.watch(this.#host, (answer) => this.#review(addresses, answer));
+    return addresses;
   }
 
   #review(lastAddresses: readonly string[], answer: readonly string[]): void {

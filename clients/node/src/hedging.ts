@@ -45,7 +45,6 @@ export class Attempts {
   readonly #deadline: Deadline;
   readonly #delayMs: number;
   readonly #cancellation = new AbortController();
-  readonly #passedAddresses = new Set<string>();
   /** The attempts whose result `next` has not returned, the oldest first. */
   #inFlight: Attempt[] = [];
 
@@ -106,7 +105,6 @@ export class Attempts {
       refreshWaitMs: this.#delayMs / 4,
       deadline: this.#deadline,
       failedNodes: this.#withSilentNodes(failedNodes, started),
-      passedAddresses: this.#passedAddresses,
       onHedge: (action: () => void) => (hedge.action = action),
     };
     this.#inFlight.push({ node, started, hedge, result: this.#send(node, request, this.#until - started) });

@@ -73,11 +73,6 @@ export class HttpTransport implements Transport {
   #sendPooled(request: HttpRequest, answer?: readonly string[]): Promise<HttpResponse | NoResponse> {
     const { plain, tls } = (this.#pools ??= { plain: new Agent(POOL), tls: new TlsAgent(POOL) });
     const pool = usesTls(request.url) ? tls : plain;
-    if (request.checkLastAddress) {
-      // Only a new connection runs the check.
-      const idle = this.#idleSockets(request.node);
-      idle.filter((socket) => Connection.of(socket)?.dnsProblem !== undefined).forEach(evict);
-    }
     let opening: Connection | undefined;
     // The pool calls this before `#open` returns, and only for a new connection to a host name.
     const outgoing: ClientRequest = this.#open(request, pool, (host, options, callback) => {

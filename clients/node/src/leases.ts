@@ -12,8 +12,6 @@ import type { Topology } from "./topology.js";
 
 /** The divisor for a lease that competes with other workers for a rate quota. */
 const CONTENDED_DIVISOR = 4;
-/** The share of the deadline that limits the read before an advance. */
-const ADVANCE_READ_SHARE = 0.1;
 /** The errors that a smaller lease may avoid. */
 const SIZE_CODES = new Set(["quota", "invalid_count", "exhausted"]);
 
@@ -82,21 +80,6 @@ export class Leases {
       isAbandoned,
       ...OPTIONAL_READ,
     });
-  }
-
-  /** Returns whether a short local read shows a cached sequence whose mark has reached `to`. A mark never falls. */
-  async hasCachedUpTo(name: string, to: bigint, { deadline, signal }: Limits, onSend: () => void): Promise<boolean> {
-    const parse = ({ body }: Success) => toSequenceState(body);
-    const read = { method: "GET" as const, path: sequencePath(name), isLocal: true, parse, deadline, signal, onSend };
-    const { until } = deadline;
-    await this.#caller.ensureChecked(until, signal);
-    try {
-      const { cache, high } = await this.#caller.call(read, now() + (until - now()) * ADVANCE_READ_SHARE);
-      return cache > 0 && high !== null && high >= to;
-    } catch (error) {
-      if (error instanceof Refused || error instanceof Unavailable) return false;
-      throw error;
-    }
   }
 
   /** Separates later leases from those of any copy of this process. */
@@ -176,7 +159,7 @@ export class Leases {
       if (count === 1) return false;
       if (!problem.retryable) return SIZE_CODES.has(problem.code);
       // A smaller lease is better than a wait if this one exceeds a second's quota, or if others used the quota first.
-      const rate = quotaRate(problem);
+      const rate = problem.ids_per_second;
       return rate !== undefined && (rate < count || earlierFailures > 0);
     };
     for (;;) {
@@ -218,19 +201,13 @@ function parseLease({ body, headers }: Success, name: string, count: number): { 
   return { grant, isReplay: "idempotency-replayed" in headers };
 }
 
-/** Returns the ids per second of a rate quota. Releases 0.1.0 and 0.2.0 report a limit only in the error's text. */
-function quotaRate({ code, retryable, detail, ids_per_second }: Problem): number | undefined {
-  const match = code === "quota" && retryable && /(\d+) (?:values|ids) (?:a|per) second/.exec(String(detail));
-  return ids_per_second ?? (match ? Number(match[1]) : undefined);
-}
-
 /** Returns the count to request after a quota rejected `count`, or 0 if the refill ends. */
 function fitQuota(problem: Problem, count: number, refill: Refill): number {
-  const rate = quotaRate(problem);
+  const rate = problem.ids_per_second;
   // A smaller lease does not avoid a limit on requests.
   if (refill.kind === "topUp" && rate === undefined && problem.retryable) return 0;
   if (rate !== undefined && count <= rate) return refill.kind === "topUp" ? 0 : Math.ceil(count / CONTENDED_DIVISOR);
-  const reported = rate ?? problem.lease_max ?? Number(/at most (\d+)/.exec(String(problem.detail))?.[1]);
+  const reported = rate ?? problem.lease_max ?? 0;
   const limit = reported > 0 && reported < count ? reported : Math.floor(count / 2);
   refill.onLimit(limit);
   return limit;

@@ -13,13 +13,10 @@ import type { Nodes } from "./nodes.js";
 import type { Signal } from "./options.js";
 import { hasHostName, hostOf, type Resolver } from "./resolver.js";
 import { isGrant } from "./results.js";
-import { CLUSTER_REQUEST } from "./survey.js";
 import { LAST_ADDRESS_HINT, type Origin } from "./transport.js";
 
 const STATUS_PATH = "/v1/cluster";
 const OTHER_CLUSTER_HINT = "check where the URL leads, and that the nodes of this client's cluster are running";
-/** Stands for the error that an older node of another cluster does not send. */
-const OTHER_CLUSTER = { code: "other_cluster", outcome: "not_applied", retryable: false } as const;
 
 /** The result of a status request to one address of a URL. A fake transport has no addresses. */
 interface Status {
@@ -34,8 +31,6 @@ interface Status {
 interface Inquiry {
   /** The address that has refused, if the URL has a host name. */
   readonly refusingAddress: string | undefined;
-  /** Whether an older node has served the request, and so applies its own limits. */
-  readonly wasServed: boolean;
   readonly refreshWaitMs: number;
   readonly deadlineMs: number;
   readonly failedNodes: readonly string[];
@@ -50,22 +45,18 @@ function hasQuorum({ members, late_members: late }: JsonObject): boolean {
   return 2 * running.length > voters.length;
 }
 
-function isLimited(result: Success | Failure): boolean {
-  return result.kind !== "success" && (result.problem?.code === "quota" || result.problem?.code === "overloaded");
-}
-
 /** Returns whether the result of a status request shows that `cluster` runs. `hasFailed` refers to the URL's attempts. */
 export function stillRuns(result: Success | Failure, cluster: string, hasFailed: boolean): boolean {
   if (result.kind === "success") return result.body.cluster === cluster && hasQuorum(result.body);
   const { kind, problem, status = 0 } = result;
-  if (isLimited(result)) return true;
+  if (problem?.code === "quota" || problem?.code === "overloaded") return true;
   if (problem?.code === "other_cluster") return false;
   // The URL may be a proxy that forwards only leases.
   const isRejected = problem ? kind === "rejected" : status >= 300 && status < 500;
   return isRejected && !hasFailed;
 }
 
-/** Returns whether the response itself shows that its node is not in `cluster`. */
+/** Returns whether the response shows that its sender is not in `cluster`. An agent ignores the name, so its grant decides. */
 function isFromOtherCluster(request: ApiRequest, result: Success | Failure, cluster: string): boolean {
   if (result.kind !== "success") return result.problem?.code === "other_cluster";
   const { body } = result;
@@ -76,23 +67,6 @@ function isFromOtherCluster(request: ApiRequest, result: Success | Failure, clus
 /** A failure whose token file had a new token is not `rejected`. */
 function rejectsLatestToken(result: Success | Failure): boolean {
   return result.kind === "rejected" && result.problem?.code === "unauthenticated";
-}
-
-function isRefusal(request: ApiRequest, result: Success | Failure, cluster: string): boolean {
-  // At a last address, an older node of another cluster ignores the name, and may reject the token.
-  return (
-    isFromOtherCluster(request, result, cluster) || (result.origin?.dnsProblem !== undefined && rejectsLatestToken(result))
-  );
-}
-
-/** Returns whether the result would end the call, although it does not show the node's cluster. */
-function hidesCluster(request: ApiRequest, result: Success | Failure): boolean {
-  if (result.kind === "success") return !isLease(request) && request.path !== STATUS_PATH;
-  return result.kind === "rejected" && !isTokenOrClusterError(result);
-}
-
-function isTokenOrClusterError({ problem }: Failure): boolean {
-  return problem?.code === "other_cluster" || problem?.code === "unauthenticated";
 }
 
 /** Returns the failure of a refused attempt. It has no problem code, like a failure to connect. */
@@ -127,8 +101,8 @@ export class OtherCluster {
     const cluster = this.#fence.expected;
     const mark = this.#resolver?.takeRefusal(node);
     if (cluster === undefined) return this.#sender.attempt(node, request, timeoutMs);
-    const result = await this.#sendNamed(node, request, timeoutMs, cluster);
-    if (!isRefusal(request, result, cluster)) return result;
+    const result = await this.#sender.attempt(node, request, timeoutMs, { cluster });
+    if (!isFromOtherCluster(request, result, cluster)) return result;
     const refusingAddress = result.origin?.address;
     this.#leave(node, result.origin);
 
@@ -140,18 +114,17 @@ export class OtherCluster {
 
     const deadlineMs = request.deadline?.totalMs ?? timeoutMs;
     const own = this.#fence.expected ?? cluster;
-    const wasServed = result.kind === "success";
-    const inquiry = { refusingAddress, wasServed, refreshWaitMs, deadlineMs, failedNodes, until, signal };
+    const inquiry = { refusingAddress, refreshWaitMs, deadlineMs, failedNodes, until, signal };
     const target = await this.#findTarget(node, own, inquiry);
     if (!target) return notSent(node, result);
 
     if (this.#fence.pinned === undefined) {
       // A further request could exceed the token's quota.
-      if (wasServed && target.hasRefused) return result;
+      if (result.kind === "success" && target.hasRefused) return result;
       return this.#sender.attempt(node, request, until - now(), { address: target.address });
     }
-    // The fence and the retry loop already have an error for the response of an older node.
-    if (result.kind === "success" || result.problem?.code !== "other_cluster") return result;
+    // The fence rejects the grant of another cluster's agent.
+    if (result.kind === "success") return result;
     const cause = `this client is pinned to cluster ${cluster} by clusterId or HIGHWATER_CLUSTER_ID`;
     return {
       kind: "fenced",
@@ -171,7 +144,8 @@ export class OtherCluster {
     const result = await this.#sender.attempt(node, request, timeoutMs);
     const dnsProblem = result.origin?.dnsProblem;
     if (cluster === undefined || isConfirmed || dnsProblem === undefined) return result;
-    if (!isRefusal(request, result, cluster)) return result;
+    // The request names no cluster, so a node of another cluster may reject only the token.
+    if (!isFromOtherCluster(request, result, cluster) && !rejectsLatestToken(result)) return result;
     this.#leave(node, result.origin);
     this.#resolver?.noteRefusal(node, mark);
     this.#resolver?.lookUp(hostOf(node));
@@ -185,53 +159,12 @@ export class OtherCluster {
     this.#sender.closeIdle(node);
   }
 
-  /** An older node ignores the name, so the status of a last address decides if the response cannot. */
-  async #sendNamed(node: string, request: ApiRequest, timeoutMs: number, cluster: string): Promise<Success | Failure> {
-    const until = now() + timeoutMs;
-    const check = (origin: Origin) => this.#checkAddress(node, origin, cluster, until - now(), request);
-    if (request.method === "GET" || isLease(request)) {
-      const result = await this.#sender.attempt(node, request, timeoutMs, { cluster });
-      if (result.origin?.dnsProblem === undefined || !hidesCluster(request, result)) return result;
-      return (await check(result.origin)) ?? result;
-    }
-    let failure: Failure | undefined;
-    const checkLastAddress = async (origin: Origin) => (failure = await check(origin)) === undefined;
-    const result = await this.#sender.attempt(node, request, timeoutMs, { cluster, checkLastAddress });
-    // A late answer from DNS may have led the request to another address.
-    const isUnsent = result.kind === "notApplied" && result.status === undefined;
-    return isUnsent ? (failure ?? result) : result;
-  }
-
-  /** Returns the attempt's failure if the status request is refused or gets no response. */
-  async #checkAddress(
-    node: string,
-    origin: Origin,
-    cluster: string,
-    timeoutMs: number,
-    { signal, passedAddresses }: ApiRequest,
-  ): Promise<Failure | undefined> {
-    const key = `${node} ${origin.address}`;
-    // A check before each retry could use the token's whole rate quota.
-    if (passedAddresses?.has(key)) return undefined;
-    const query = { ...CLUSTER_REQUEST, signal };
-    const result = await this.#sender.attempt(node, query, timeoutMs, { cluster, address: origin.address });
-    if (result.kind !== "success" && isTokenOrClusterError(result)) return { ...result, origin };
-    if (isFromOtherCluster(query, result, cluster)) return { ...notSent(node, result), problem: OTHER_CLUSTER, origin };
-    if (result.status !== undefined) {
-      passedAddresses?.add(key);
-      return undefined;
-    }
-    this.#leave(node, origin);
-    const message = `the last known address of ${node} has not responded to a status request (${origin.dnsProblem})`;
-    return { kind: "notApplied", message, hint: LAST_ADDRESS_HINT };
-  }
-
   /**
    * Takes steps 2 and 3. Returns the address of `refusing` for step 4, or `undefined` if the client's cluster still runs,
    * the attempt ends first, or no address of that URL has responded.
    */
   async #findTarget(refusing: string, cluster: string, inquiry: Inquiry): Promise<Status | undefined> {
-    const { refusingAddress, wasServed, refreshWaitMs, deadlineMs, failedNodes, until, signal } = inquiry;
+    const { refusingAddress, refreshWaitMs, deadlineMs, failedNodes, until, signal } = inquiry;
     if (signal?.aborted) return undefined;
     const { configured, known } = this.#nodes;
     const nodes = this.#fence.pinned === undefined && configured.includes(refusing) ? configured : known;
@@ -247,10 +180,8 @@ export class OtherCluster {
       refreshWaitMs,
       signal: over.signal,
     } as const;
-    const runs = ({ node, result, hasRefused }: Status): boolean => {
-      if (hasRefused && wasServed && isLimited(result)) return false;
-      return stillRuns(result, cluster, node === refusing || failedNodes.includes(node));
-    };
+    const runs = ({ node, result }: Status): boolean =>
+      stillRuns(result, cluster, node === refusing || failedNodes.includes(node));
     const queryAddress = async (node: string, address: string | undefined): Promise<Status> => {
       const result = await this.#sender.send(node, query, waitMs, { cluster, address });
       const hasRefused = node === refusing && (address === refusingAddress || !hasHostName(node));

@@ -20,8 +20,6 @@ export interface HttpRequest {
   readonly knowsCluster: boolean;
   /** The one IP address to send the request to, on a connection that no other request uses. */
   readonly address: string | undefined;
-  /** Runs before the request goes to a last address. The request is sent only if this returns true. */
-  readonly checkLastAddress?: ((origin: Origin) => Promise<boolean>) | undefined;
   /** Sets the action that runs once if another attempt starts while this one is in flight. */
   readonly onHedge: ((action: () => void) => void) | undefined;
 }

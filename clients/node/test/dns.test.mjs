@@ -18,12 +18,12 @@ const { Resolver } = createRequire(createRequire(import.meta.url).resolve("highw
 
 const OWN = { cluster: "a".repeat(32), epoch: 1 };
 const RESTORED = { cluster: "b".repeat(32), epoch: 2 };
+const GRANT = { sequence: "photos", first: 2, last: 2, count: 1, increment: 1, term: 1, index: 1 };
 const [FIRST, SECOND] = ["127.0.7.1", "127.0.7.2"];
 const FAILURE = Object.assign(new Error("getaddrinfo ENOTFOUND"), { code: "ENOTFOUND" });
 const [UNAUTHENTICATED, UNKNOWN_SEQUENCE, OTHER_CLUSTER] = ["unauthenticated", "unknown_sequence", "other_cluster"].map(
   (code) => ({ code, outcome: "not_applied", retryable: false }),
 );
-const QUOTA = { code: "quota", outcome: "not_applied", retryable: true };
 
 let time = Math.ceil(performance.now());
 performance.now = () => time;
@@ -64,8 +64,7 @@ async function scriptNode(t, address, port = 0, tls = undefined) {
     if ((request.headers["highwater-cluster"] ?? cluster) !== cluster) return respond(409, OTHER_CLUSTER)(request, response);
     if (request.method === "GET") return response.end(JSON.stringify(node.identity));
     const first = ++node.leases + (address === FIRST ? 0 : 1_000);
-    const grant = { sequence: "photos", first, last: first, count: 1, increment: 1, term: 1, index: 1 };
-    response.end(JSON.stringify({ ...node.identity, ...grant }));
+    response.end(JSON.stringify({ ...node.identity, ...GRANT, first, last: first }));
   };
   const server = (tls ? createTlsServer(tls, listener) : createServer(listener)).listen(port, address);
   t.after(() => server.close().closeAllConnections());
@@ -76,11 +75,6 @@ async function scriptNode(t, address, port = 0, tls = undefined) {
 /** Returns an interceptor that gives every request this response. */
 function respond(status, body) {
   return (_request, response) => response.writeHead(status).end(typeof body === "string" ? body : JSON.stringify(body));
-}
-
-/** Returns an interceptor that passes status requests to `status`, and all others to `other`. */
-function withStatus(status, other) {
-  return (request, response) => (request.url.includes("/v1/cluster") ? status : other)(request, response);
 }
 
 async function issueCertificates() {
@@ -183,9 +177,10 @@ test("a connection is no longer at a last address after an answer has contained 
   await client.lease("photos");
   names.release([SECOND, FIRST]);
   await nextTurn();
-  node.intercept = respond(401, UNAUTHENTICATED);
+  node.identity = RESTORED;
 
-  await assert.rejects(client.lease("photos"), { name: "Refused", code: "unauthenticated" });
+  // At a last address, this refusal would need another answer.
+  assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
 });
 
 test("a client whose lookups are all slow follows its name to a restored cluster", async (t) => {
@@ -203,12 +198,7 @@ test("a client whose lookups are all slow follows its name to a restored cluster
 
 for (const [finding, intercept, cause] of [
   ["another cluster", respond(409, OTHER_CLUSTER), /belongs to another cluster/],
-  ["a rejected token", respond(401, UNAUTHENTICATED), /unauthenticated/],
-  [
-    "an older node without the sequence",
-    withStatus(respond(200, RESTORED), respond(404, UNKNOWN_SEQUENCE)),
-    /another cluster/,
-  ],
+  ["another cluster's agent", respond(201, { ...RESTORED, ...GRANT }), /belongs to another cluster/],
   ["a web page", respond(200, "welcome"), /HTTP 200/],
   ["another service's JSON", respond(200, {}), /HTTP 200/],
   ["a missing route", respond(404, ""), /HTTP 404/],
@@ -307,43 +297,14 @@ test("a slow lookup confirms another cluster for the check, although each connec
   assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
 });
 
-for (const [finding, status, passes] of [
-  ["the client's cluster", respond(200, OWN), true],
-  ["a quota", respond(429, QUOTA), true],
-  ["a proxy's error", respond(502, ""), true],
-  ["a missing route", respond(404, ""), true],
-  ["a web page", respond(200, "welcome"), true],
-  ["another service's JSON", respond(200, {}), true],
-  ["another cluster", respond(200, RESTORED), false],
-  ["a refusal", respond(409, OTHER_CLUSTER), false],
-  ["a rejected token", respond(401, UNAUTHENTICATED), false],
-  ["no response", disconnect, false],
-]) {
-  test(`a last address ${passes ? "passes" : "fails"} its check if the status request finds ${finding}`, async (t) => {
-    const { node, client } = await outage(t);
-    node.intercept = withStatus(status, respond(404, UNKNOWN_SEQUENCE));
-    const options = { deadlineMs: passes ? PATIENCE_MS : 300 };
-    const error = { name: passes ? "Refused" : "Unavailable" };
-
-    await assert.rejects(client.retire("photos", options), error);
-    await assert.rejects(client.show("photos", options), error);
-
-    const isSent = node.requests.some(({ method }) => method === "DELETE");
-    assert.equal(isSent, passes);
-  });
-}
-
-test("each call checks a last address once", async (t) => {
+test("a change at a last address needs no other request, and its rejection ends the call", async (t) => {
   const { node, client } = await outage(t);
-  const errors = [respond(429, QUOTA), respond(404, UNKNOWN_SEQUENCE), respond(404, UNKNOWN_SEQUENCE)];
-  node.intercept = withStatus(respond(200, OWN), (request, response) => errors.shift()(request, response));
-  node.requests = [];
+  Object.assign(node, { intercept: respond(401, UNAUTHENTICATED), requests: [] });
 
-  await assert.rejects(client.retire("photos"), { code: "unknown_sequence" });
-  await assert.rejects(client.retire("photos"), { code: "unknown_sequence" });
+  await assert.rejects(client.retire("photos"), { name: "Refused", code: "unauthenticated" });
 
-  const methods = node.requests.map(({ method }) => method);
-  assert.deepEqual(methods, ["GET", "DELETE", "DELETE", "GET", "DELETE"]);
+  const sent = node.requests.map(({ method, headers }) => [method, headers["highwater-cluster"]]);
+  assert.deepEqual(sent, [["DELETE", OWN.cluster]]);
 });
 
 test("the cluster check treats another cluster at a last address as unreachable", async (t) => {

@@ -25,10 +25,6 @@ function advanced(changed) {
   return { sequence: "photos", previous: changed ? null : 5, high: 5, changed };
 }
 
-function shown(cache, high) {
-  return [0, 200, { ...STATE, cache, high, next: 6 }];
-}
-
 /** Replaces the timers and the clock. `run` advances them until a call has settled, and settles like it. */
 function installClock(t) {
   const real = { setTimeout, clearTimeout, setInterval };
@@ -244,28 +240,13 @@ test("a creation that leaves an attempt in flight discards the buffer", async (t
 
 for (const changed of [true, false]) {
   test(`the attempts of an advance share a key, so a hedge can report changed: ${changed}`, async (t) => {
-    const { client, requests, clock, run } = open(t, "a:1", inTurn(shown(0, 5), HANG, [0, 200, advanced(changed)]));
+    const { client, requests, clock, run } = open(t, "a:1", inTurn(HANG, [0, 200, advanced(changed)]));
 
     assert.equal((await run(client.advance("photos", 5))).changed, changed);
 
-    const [, first, hedge] = requests.map(({ headers }) => headers["idempotency-key"]);
+    const [first, hedge] = requests.map(({ headers }) => headers["idempotency-key"]);
     assert.ok(first && first === hedge);
     assert.ok(clock.time < 1_000);
-  });
-}
-
-for (const [name, reads, hasKey] of [
-  ["a cached sequence has reached the target", [shown(100, 5)], false],
-  ["a cached sequence is below the target", [shown(100, 4)], true],
-  ["the read is rejected", [[0, 404, problem("unknown_sequence", false)]], true],
-  ["the read has no response", [HANG, HANG, HANG], true],
-]) {
-  test(`an advance has ${hasKey ? "a" : "no"} key if ${name}`, async (t) => {
-    const { client, requests, run } = open(t, "a:1", inTurn(...reads, [0, 200, advanced(false)]));
-
-    await run(client.advance("photos", 5));
-
-    assert.equal("idempotency-key" in requests.at(-1).headers, hasKey);
   });
 }
 

@@ -89,18 +89,16 @@ test("a URL that rejects the status request counts only until an attempt has fai
   assert.equal(new Set(leases.map(({ headers }) => headers["idempotency-key"])).size, 1);
 });
 
-for (const code of ["quota", "overloaded"]) {
-  test(`an older restored node's grant is kept, although its status request returns ${code}`, async (t) => {
-    const older = ({ method }) => (method === "GET" ? error(429, code, true) : grant(RESTORED, 1_000));
-    const { client, requests } = await running(t, { a: older });
+test("the grant of a restored cluster's agent is kept", async (t) => {
+  const agent = ({ method }) => (method === "GET" ? error(404, "unknown_path") : grant(RESTORED, 1_000));
+  const { client, requests } = await running(t, { a: agent });
 
-    assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
+  assert.equal((await client.lease("photos")).cluster, RESTORED.cluster);
 
-    assert.equal(requests.filter(({ method }) => method === "POST").length, 1);
-  });
-}
+  assert.equal(requests.filter(({ method }) => method === "POST").length, 1);
+});
 
-test("a quota behind a balancer keeps the client if the refusal came from a newer node", async (t) => {
+test("a quota behind a balancer keeps the client", async (t) => {
   const responses = [error(409, "other_cluster"), error(429, "quota", true), grant(OWN, 2)];
   const { client, requests } = await running(t, { a: () => responses.shift() });
 

@@ -86,13 +86,6 @@ test("a rejection after an unknown outcome is still unknown", async (t) => {
   await assert.rejects(client.lease("photos"), { name: "UnknownOutcome", outcome: "unknown", code: "exhausted" });
 });
 
-test("a refill shrinks to one second of a rate quota instead of waiting", async (t) => {
-  const quota = { ...problem("quota", "not_applied", true), detail: "more than 40 ids per second" };
-  const { client } = await scripted(t, [429, quota, { "retry-after": "60" }], [201, { ...GRANT, count: 40, last: 40 }]);
-
-  assert.equal(await client.sequence("photos").nextId(), 1n);
-});
-
 test("a refill shrinks to the limit in a field of a quota error", async (t) => {
   for (const [retryable, field] of [
     [true, "ids_per_second"],
@@ -324,7 +317,6 @@ test("a change that is rejected after an unknown outcome is still unknown", asyn
       [502, {}],
       [403, problem("denied", "not_applied", false)],
     ];
-    if (method === "advance") responses.splice(1, 0, [404, problem("unknown_sequence", "not_applied", false)]);
     const client = inMemory(t, "node:1", () => responses.shift());
 
     await assert.rejects(client[method]("photos", ...args), { outcome: "unknown", code: "denied" });
