@@ -85,12 +85,8 @@ func newClient(config Config, newTransport func(*resolver, Config) (transport, *
 
 // Sequence returns the handle for a sequence, without a request. Every call returns the same
 // handle until it is closed.
-func (c *Client) Sequence(name string) (*Sequence, error) { return c.SequenceSized(name, 0, 0) }
-
-// SequenceSized is like [Client.Sequence], but overrides [Config.RangeMin] and [Config.RangeMax]
-// unless they are 0. It fails if the handle is already open with other bounds.
-func (c *Client) SequenceSized(name string, rangeMin, rangeMax int) (*Sequence, error) {
-	return c.SequenceWith(name, SequenceOptions{RangeMin: rangeMin, RangeMax: rangeMax})
+func (c *Client) Sequence(name string) (*Sequence, error) {
+	return c.SequenceWith(name, SequenceOptions{})
 }
 
 // SequenceWith is like [Client.Sequence], but overrides the client's configuration. It fails if the

@@ -3,7 +3,6 @@ package highwater
 import (
 	"context"
 	"fmt"
-	"io"
 	"io/fs"
 	"net/http"
 	"path/filepath"
@@ -39,7 +38,7 @@ func TestURLsFromTheEnvironmentAreNormalized(t *testing.T) {
 func TestInvalidArgumentsLeaseNothing(t *testing.T) {
 	fake, client, photos := fakePhotos(t, Config{})
 	for _, err := range []error{
-		errorOf(client.Sequence("a/b")), errorOf(client.SequenceSized("photos", 5, 5)),
+		errorOf(client.Sequence("a/b")), errorOf(client.SequenceWith("photos", SequenceOptions{RangeMin: 5, RangeMax: 5})),
 		errorOf(client.Lease(background, "../photos", 1)), errorOf(client.Lease(background, "photos", 0)),
 		errorOf(client.LeaseWithKey(background, "photos", 1, "")), client.CreateSequence(background, ""),
 		errorOf(photos.NextBatch(background, -1)), errorOf(photos.NextBatch(background, batchMax+1)),
@@ -90,7 +89,7 @@ func TestRedirectIsNotFollowed(t *testing.T) {
 		} else if attempts.Add(1) == 1 {
 			http.Redirect(w, r, "/elsewhere", http.StatusSeeOther)
 		} else {
-			writeRejection(w, "denied", "")
+			writeRejection(w, "denied")
 		}
 	})
 	fails(t, errorOf(open(t, New, Config{URLs: []string{node}}).Lease(background, "photos", 1)), ErrRefused)
@@ -111,18 +110,6 @@ func TestInconsistentGrantHasAnUnknownOutcome(t *testing.T) {
 		node := scriptedNode(t, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, body) })
 		fails(t, errorOf(open(t, New, Config{URLs: []string{node}}).Lease(background, "photos", 3)), ErrUnknownOutcome)
 	}
-}
-
-func TestLeaseLimitOfAnOldReleaseIsReadFromItsText(t *testing.T) {
-	node := scriptedNode(t, func(w http.ResponseWriter, r *http.Request) {
-		if string(must(io.ReadAll(r.Body))) == `{"count":7}` {
-			writeGrant(w, 1, 7)
-		} else {
-			writeRejection(w, "quota", "a lease may have at most 7 ids")
-		}
-	})
-	photos := must(open(t, New, Config{URLs: []string{node}}).Sequence("photos"))
-	equal(t, must(photos.Next(background)), 1)
 }
 
 func TestOnlyANewSequenceDropsTheBuffer(t *testing.T) {

@@ -62,7 +62,6 @@ func (n *namedServer) answerOnce(addresses ...net.IPAddr) {
 func (n *namedServer) attempt(r request) (response, *failure) {
 	ctx, cancel := context.WithTimeout(background, patience)
 	defer cancel()
-	r.passed = new(passedAddresses)
 	return n.client.caller.sender.attempt(ctx, n.client.caller.topology.nodes.configured[0], r, nil)
 }
 
@@ -173,18 +172,22 @@ func TestOtherServerAtALastAddressFailsOnlyTheAttemptAndLosesItsConnection(t *te
 	}
 }
 
-func TestRejectedTokenAtALastAddressIsARefusalUnlessTheFileHasANewOne(t *testing.T) {
+func TestRejectedTokenAtALastAddressIsARefusalOnlyInTheCheckAndWithoutANewToken(t *testing.T) {
 	path := writeFile(t, "old", 0o600)
 	n := inDNSOutage(t, httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		writeRejection(w, "unauthenticated", "")
+		writeRejection(w, "unauthenticated")
 	})), "ids.test", Config{TokenFile: path})
+	check := clusterRequest
+	check.isUnnamed = true
 
 	_, failed := n.attempt(leaseRequest)
+	equal(t, failed.kind, rejected)
+	_, failed = n.attempt(check)
 	equal(t, failed.kind, notApplied)
 	equal(t, failed.hint, lookupHint)
 
 	succeed(os.WriteFile(path, []byte("new"), 0o600))
-	_, failed = n.attempt(leaseRequest)
+	_, failed = n.attempt(check)
 	equal(t, failed.kind, notApplied)
 	equal(t, failed.code(), "unauthenticated")
 }
@@ -214,7 +217,7 @@ func TestRefusalOnAConnectionToAFreshAnswerNeedsNoLookup(t *testing.T) {
 	var isRestored atomic.Bool
 	n := inDNSOutage(t, httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if isRestored.Load() && r.Header.Get("Highwater-Cluster") != "" {
-			writeRejection(w, "other_cluster", "")
+			writeRejection(w, "other_cluster")
 		} else {
 			fmt.Fprint(w, `{"sequence":"photos"}`)
 		}

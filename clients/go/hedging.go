@@ -49,7 +49,6 @@ type attempts struct {
 // newAttempts requires a context with a deadline. timeout is the time that the call had when it began.
 func (s sender) newAttempts(ctx context.Context, r request, timeout time.Duration) *attempts {
 	deadline, _ := ctx.Deadline()
-	r.passed = new(passedAddresses)
 	a := &attempts{
 		sender:    s,
 		request:   r,

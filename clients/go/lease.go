@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math/bits"
 	"net/http"
-	"regexp"
 	"strconv"
 )
 
@@ -17,12 +16,6 @@ const contendedDivisor = 4
 
 // sizeCodes are the errors that a smaller lease may avoid.
 var sizeCodes = []string{"quota", "invalid_count", "exhausted"}
-
-// Releases 0.1.0 and 0.2.0 report a quota's limits only in the error's text.
-var (
-	ratePattern     = regexp.MustCompile(`(\d+) (?:values|ids) (?:a|per) second`)
-	leaseMaxPattern = regexp.MustCompile(`at most (\d+)`)
-)
 
 // Grant is a leased range: Count ids from First to Last inclusive, in steps of Increment. The
 // cluster never grants these ids again.
@@ -181,7 +174,7 @@ func (c *Client) shrinkUntilGranted(ctx context.Context, name string, count uint
 			count = (count + contendedDivisor - 1) / contendedDivisor
 		case err.Code == "quota":
 			if rate == 0 {
-				rate = reportedLimit(err.problem.LeaseMax, leaseMaxPattern, err.problem)
+				rate = uint64(err.problem.LeaseMax)
 			}
 			count = below(count, rate)
 			limit = count
@@ -264,16 +257,8 @@ func parseRemaining(digits string) uint64 {
 
 // quotaRate returns the ids per second of the rate quota that caused a problem, or 0.
 func quotaRate(p *problem) uint64 {
-	if p == nil || p.Code != "quota" || p.IDsPerSecond == 0 && !p.Retryable {
+	if p == nil || p.Code != "quota" {
 		return 0
 	}
-	return reportedLimit(p.IDsPerSecond, ratePattern, p)
-}
-
-func reportedLimit(field number, pattern *regexp.Regexp, p *problem) uint64 {
-	if match := pattern.FindStringSubmatch(p.Detail); field == 0 && match != nil {
-		limit, _ := strconv.ParseUint(match[1], 10, 64) // An overflow gives the maximum.
-		return limit
-	}
-	return uint64(field)
+	return uint64(p.IDsPerSecond)
 }

@@ -21,7 +21,7 @@ const otherClusterHint = "check that this URL and its DNS records lead only to t
 // has the nodes at which an attempt of the same call counts as failed.
 func (s sender) sendNamed(ctx context.Context, node string, r request, failedNodes []string) (response, *failure) {
 	refusedSince := s.resolver.takeRefusal(node)
-	received, failed := s.sendWithAddressCheck(ctx, node, r)
+	received, failed := s.send(ctx, node, r)
 	if !isRefusal(r, received, failed) {
 		return received, failed
 	}
@@ -31,23 +31,23 @@ func (s sender) sendNamed(ctx context.Context, node string, r request, failedNod
 			return response{}, unconfirmedRefusal(node, r.cluster, err)
 		}
 	}
-	address, mayLeave := s.searchOwnCluster(ctx, node, received, r, failedNodes)
+	address, mayLeave := s.searchOwnCluster(ctx, node, received.address, r, failedNodes)
 	if !mayLeave {
 		message := fmt.Sprintf("%s belongs to another cluster, not to %s", node, r.cluster)
 		return response{}, &failure{kind: notApplied, message: message, hint: otherClusterHint}
 	}
-	// An older node has already served the request, and a further one could exceed the token's quota.
+	// An agent has already served the request, and a further one could exceed the token's quota.
 	isKept := failed == nil && isSameAddress(address, received.address)
 	if s.fence.pinned == "" && !isKept {
 		r.isUnnamed = true
 		r.address = &address
 		return s.send(ctx, node, r)
 	}
-	if failed != nil && failed.code() == "other_cluster" {
+	if failed != nil {
 		return response{}, pinnedRefusal(node, r.cluster)
 	}
-	// The fence decides about an older node's grant, and that node's rejection ends the call.
-	return received, failed
+	// The fence decides about an agent's grant.
+	return received, nil
 }
 
 // sendCheck sends a request of the cluster check. A last address that seems to lead to another cluster
@@ -56,7 +56,13 @@ func (s sender) sendCheck(ctx context.Context, node string, r request) (response
 	refusedSince := s.resolver.takeRefusal(node)
 	isConfirmed := s.resolver.hasAnswerSince(node, refusedSince)
 	received, failed := s.send(ctx, node, r)
-	if isConfirmed || !received.isFromLastAddress() || !isRefusal(r, received, failed) {
+	if isConfirmed || r.cluster == "" || !received.isFromLastAddress() {
+		return received, failed
+	}
+	// The request names no cluster, so a node of another cluster may reject only the token. A new
+	// token has made that rejection retryable.
+	isTokenRejected := failed != nil && failed.kind == rejected && failed.code() == "unauthenticated"
+	if !isTokenRejected && !isRefusal(r, received, failed) {
 		return received, failed
 	}
 	s.transport.leave(node, received.address)
@@ -70,14 +76,11 @@ func isRefusal(r request, received response, failed *failure) bool {
 	if r.cluster == "" {
 		return false
 	}
+	// An agent ignores the name, so its grant decides.
 	if failed == nil {
 		return isFromOtherCluster(r, received)
 	}
-	if failed.code() == "other_cluster" {
-		return true
-	}
-	// A node before 0.10.0 ignores the name. A new token has made its rejection retryable.
-	return received.isFromLastAddress() && failed.kind == rejected && failed.code() == "unauthenticated"
+	return failed.code() == "other_cluster"
 }
 
 // isFromOtherCluster reports whether a success is a grant or a status of a cluster other than the client's.
@@ -106,7 +109,7 @@ func pinnedRefusal(node, pinned string) *failure {
 
 // searchOwnCluster looks for the client's own cluster after a node has refused a request. If that
 // cluster runs nowhere, it returns true and an address of the node that has responded.
-func (s sender) searchOwnCluster(ctx context.Context, node string, refusal response, r request, failedNodes []string) (net.IPAddr, bool) {
+func (s sender) searchOwnCluster(ctx context.Context, node string, refusing net.IPAddr, r request, failedNodes []string) (net.IPAddr, bool) {
 	// Learned members would keep an unpinned client on the old cluster after a switch by DNS.
 	nodes := s.nodes.configured
 	if s.fence.pinned != "" || !contains(nodes, node) {
@@ -114,7 +117,6 @@ func (s sender) searchOwnCluster(ctx context.Context, node string, refusal respo
 	}
 	statuses, stop := s.requestStatuses(nodes, r.cluster, r.callTimeout)
 	defer stop()
-	_, rejection := classify(node, refusal)
 	var chosen net.IPAddr
 	hasResponded := false
 	for {
@@ -127,10 +129,8 @@ func (s sender) searchOwnCluster(ctx context.Context, node string, refusal respo
 				return chosen, hasResponded && s.lifetime.Err() == nil
 			}
 			hasFailed := status.node == node || contains(failedNodes, status.node)
-			hasRefused := status.node == node && isSameAddress(status.address, refusal.address)
-			// An older node of the other cluster serves the request, and applies its own limits.
-			isEvidence := !hasRefused || rejection != nil || !isLimited(status.received)
-			if isEvidence && stillRuns(status.received, r.cluster, hasFailed) {
+			hasRefused := status.node == node && isSameAddress(status.address, refusing)
+			if stillRuns(status.received, r.cluster, hasFailed) {
 				return net.IPAddr{}, false
 			}
 			// Another address of the name may lead to a node of the old cluster that has no quorum.
@@ -192,7 +192,7 @@ func stillRuns(received response, cluster string, hasFailed bool) bool {
 	if failed == nil {
 		return showsQuorum(received.body, cluster)
 	}
-	if isLimited(received) {
+	if failed.code() == "quota" || failed.code() == "overloaded" {
 		return true
 	}
 	if failed.code() == "other_cluster" {
@@ -201,12 +201,6 @@ func stillRuns(received response, cluster string, hasFailed bool) bool {
 	// A proxy or an agent may forward only leases.
 	isRejectedByProxy := failed.problem == nil && failed.kind == notApplied
 	return (isRejectedByProxy || failed.kind == rejected) && !hasFailed
-}
-
-// isLimited reports whether the response is from a node that applies a quota or is overloaded.
-func isLimited(received response) bool {
-	_, failed := classify("", received)
-	return failed != nil && (failed.code() == "quota" || failed.code() == "overloaded")
 }
 
 // showsQuorum reports whether a status is this cluster's, and has a majority of the voters in contact.

@@ -59,23 +59,23 @@ func TestClusterStillRunsOnlyWithAQuorumOrBehindAProxyThatHasNotFailed(t *testin
 	}
 }
 
-func TestOlderNodesRejectionIsARefusalOnlyAtALastAddress(t *testing.T) {
+func TestRefusalIsTheErrorOtherClusterOrAGrantOrStatusOfAnotherCluster(t *testing.T) {
 	read := request{method: http.MethodGet, path: sequencePath("photos"), sequence: "photos"}
 	for _, test := range []struct {
-		request                  request
-		status                   int
-		body                     string
-		isRefusal, atLastAddress bool
+		request   request
+		status    int
+		body      string
+		isRefusal bool
 	}{
-		{leaseRequest, 409, otherClusterBody, true, true},
-		{leaseRequest, 201, otherGrantBody, true, true},
-		{leaseRequest, 201, strings.Replace(otherGrantBody, `"b"`, `"a"`, 1), false, false},
-		{leaseRequest, 200, `{"cluster":"b"}`, false, false},
-		{clusterRequest, 200, `{"cluster":"b","epoch":2}`, true, true},
-		{read, 200, `{"cluster":"b","epoch":2}`, false, false},
-		{leaseRequest, 409, problemBody("cluster_mismatch", false), false, false},
-		{leaseRequest, 401, problemBody("unauthenticated", false), false, true},
-		{leaseRequest, 404, problemBody("unknown_sequence", false), false, false},
+		{leaseRequest, 409, otherClusterBody, true},
+		{leaseRequest, 201, otherGrantBody, true},
+		{leaseRequest, 201, strings.Replace(otherGrantBody, `"b"`, `"a"`, 1), false},
+		{leaseRequest, 200, `{"cluster":"b"}`, false},
+		{clusterRequest, 200, `{"cluster":"b","epoch":2}`, true},
+		{read, 200, `{"cluster":"b","epoch":2}`, false},
+		{leaseRequest, 409, problemBody("cluster_mismatch", false), false},
+		{leaseRequest, 401, problemBody("unauthenticated", false), false},
+		{leaseRequest, 404, problemBody("unknown_sequence", false), false},
 	} {
 		test.request.cluster = "a"
 		refuses := func(lookupErr error) bool {
@@ -84,7 +84,7 @@ func TestOlderNodesRejectionIsARefusalOnlyAtALastAddress(t *testing.T) {
 			received.cluster, failed = classify("", received)
 			return isRefusal(test.request, received, failed)
 		}
-		if refuses(nil) != test.isRefusal || refuses(errNoSuchHost) != test.atLastAddress {
+		if refuses(nil) != test.isRefusal || refuses(errNoSuchHost) != test.isRefusal {
 			t.Errorf("wrong result for %s to %q", test.body, test.request.path)
 		}
 	}
@@ -122,16 +122,9 @@ func senderOfClusterA(t *testing.T, pinned string, serve func(context.Context, s
 
 // searchAfterRefusal searches for cluster "a" after a refusal by the address "new" of the node.
 func searchAfterRefusal(ctx context.Context, s sender, node string) (net.IPAddr, bool) {
-	return searchAfterStatus(ctx, s, node, http.StatusConflict)
-}
-
-// searchAfterStatus does the same for a refusal with this HTTP status. Only an older node sends a success.
-func searchAfterStatus(ctx context.Context, s sender, node string, status int) (net.IPAddr, bool) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	refusal, _ := reply(status, "{}")
-	refusal.address = net.IPAddr{Zone: "new"}
-	return s.searchOwnCluster(ctx, node, refusal, request{cluster: "a", callTimeout: time.Hour}, nil)
+	return s.searchOwnCluster(ctx, node, net.IPAddr{Zone: "new"}, request{cluster: "a", callTimeout: time.Hour}, nil)
 }
 
 func TestLearnedMembersCountOnlyWithAPinOrIfOneOfThemRefused(t *testing.T) {
@@ -164,18 +157,16 @@ func TestClientLeavesOnlyForAnAddressThatRespondsAndPrefersTheRefusingOne(t *tes
 	}
 }
 
-func TestQuotaIsEvidenceUnlessItsAddressHasServedTheRefusedRequest(t *testing.T) {
-	for limited, want := range map[string]bool{"new": true, "old": false} {
+func TestQuotaAtAnyAddressKeepsTheClient(t *testing.T) {
+	for _, limited := range []string{"new", "old"} {
 		limited := limited
 		s := senderOfClusterA(t, "", func(_ context.Context, _ string, r request) (response, *failure) {
 			if r.address.Zone == limited {
 				return replyProblem("quota", true, "")
 			}
-			return response{}, &failure{kind: notApplied}
+			return reply(http.StatusConflict, otherClusterBody)
 		})
-		_, mayLeave := searchAfterStatus(background, s, "http://ids.test", http.StatusOK)
-		equal(t, mayLeave, want)
-		_, mayLeave = searchAfterRefusal(background, s, "http://ids.test")
+		_, mayLeave := searchAfterRefusal(background, s, "http://ids.test")
 		equal(t, mayLeave, false)
 	}
 }

@@ -15,7 +15,6 @@ import (
 var (
 	_ func(Config) (*Client, error)                                      = New
 	_ func(*Client, string) (*Sequence, error)                           = (*Client).Sequence
-	_ func(*Client, string, int, int) (*Sequence, error)                 = (*Client).SequenceSized
 	_ func(*Client, context.Context, string, int) (Grant, error)         = (*Client).Lease
 	_ func(*Client, context.Context, string, int, string) (Grant, error) = (*Client).LeaseWithKey
 	_ func(*Client, context.Context, string, ...Setting) error           = (*Client).CreateSequence

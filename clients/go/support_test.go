@@ -122,9 +122,9 @@ func grantOne(w http.ResponseWriter, _ *http.Request) { writeGrant(w, 1, 1) }
 
 func resolverOf(client *Client) *resolver { return client.caller.sender.resolver }
 
-func writeRejection(w http.ResponseWriter, code, detail string) {
+func writeRejection(w http.ResponseWriter, code string) {
 	w.WriteHeader(http.StatusConflict)
-	fmt.Fprintf(w, `{"code":%q,"detail":%q,"outcome":"not_applied","retryable":false}`, code, detail)
+	fmt.Fprintf(w, `{"code":%q,"outcome":"not_applied","retryable":false}`, code)
 }
 
 // pendingLease is a request that waits until the test responds to it.
@@ -138,7 +138,7 @@ func (p pendingLease) grant(first, count int) {
 }
 
 func (p pendingLease) reject(code string) {
-	p.respond <- func(w http.ResponseWriter) { writeRejection(w, code, "") }
+	p.respond <- func(w http.ResponseWriter) { writeRejection(w, code) }
 }
 
 // heldPhotos returns a client whose leases the test serves, and a handle with ranges of 10 ids.
@@ -158,7 +158,7 @@ func heldPhotos(t *testing.T, config Config) (*Client, *Sequence, <-chan pending
 	client := open(t, New, config)
 	// A slow test must cause no hedge.
 	client.caller.sender.hedgeDelayMax = patience
-	return client, must(client.SequenceSized("photos", 10, 10)), leases
+	return client, must(client.SequenceWith("photos", SequenceOptions{RangeMin: 10, RangeMax: 10})), leases
 }
 
 // start runs a call in a goroutine, and returns a function that waits for its result.

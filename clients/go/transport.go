@@ -49,10 +49,6 @@ type request struct {
 	isUnnamed bool
 	// address, unless it is nil, makes the request use a connection of its own to this address.
 	address *net.IPAddr
-	// passed is shared by the attempts of one call.
-	passed *passedAddresses
-	// mayUse, unless it is nil, can reject the connection. The request then fails with errUnchecked.
-	mayUse func(*connection) bool
 	// onConnection, unless it is nil, receives the connection before the request is written to it.
 	onConnection func(*connection)
 }
@@ -181,18 +177,14 @@ func (t *httpTransport) send(ctx context.Context, node string, r request, secret
 // carried the request, or nil if the request was not sent.
 func deliverRequest(ctx context.Context, pool *http.Transport, node string, r request, secret string) (response, *connection, error) {
 	var state struct {
-		used        atomic.Pointer[connection]
-		hasSkipped  atomic.Bool
-		isUnchecked atomic.Bool
+		used       atomic.Pointer[connection]
+		hasSkipped atomic.Bool
 	}
 	// net/http cannot close a single idle connection, but calls this hook before it writes.
 	trace := &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
 		if conn := info.Conn.(*connection); conn.isOutdated() {
 			conn.Close()
 			state.hasSkipped.Store(true)
-		} else if r.mayUse != nil && !r.mayUse(conn) {
-			conn.Close()
-			state.isUnchecked.Store(true)
 		} else {
 			state.used.Store(conn)
 			if r.onConnection != nil {
@@ -204,9 +196,6 @@ func deliverRequest(ctx context.Context, pool *http.Transport, node string, r re
 	for {
 		received, err := roundTrip(ctx, pool, node, r, secret)
 		used := state.used.Load()
-		if used == nil && state.isUnchecked.Load() {
-			return response{}, nil, errUnchecked
-		}
 		if used != nil || !state.hasSkipped.Swap(false) {
 			return received, used, err
 		}
