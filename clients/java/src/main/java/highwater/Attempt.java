@@ -8,14 +8,12 @@ import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeoutException;
-import java.util.function.Predicate;
 
 /**
  * One transmission of a request to one node. The thread that sends it blocks, so other threads reach it through the
  * actions that the transport registers here.
  */
 final class Attempt {
-    static final Predicate<InetSocketAddress> ANY_ADDRESS = address -> true;
     private static final Runnable NOTHING = () -> {};
 
     final Node node;
@@ -27,26 +25,23 @@ final class Attempt {
     final Set<Node> failedNodes;
     /** The only address to use, on a connection that serves no other attempt. It is null for an ordinary attempt. */
     final InetSocketAddress address;
-    /** Whether the request may be sent to this last address. */
-    final Predicate<InetSocketAddress> mayUseLast;
     private boolean isCancelled;
     private boolean isOverdue;
     private Runnable onCancel = NOTHING;
     private Runnable onOverdue = NOTHING;
 
     Attempt(Node node, long start, long until, boolean isHedge, Set<Node> failedNodes) {
-        this(node, start, until, isHedge, failedNodes, null, ANY_ADDRESS);
+        this(node, start, until, isHedge, failedNodes, null);
     }
 
     private Attempt(Node node, long start, long until, boolean isHedge, Set<Node> failedNodes,
-            InetSocketAddress address, Predicate<InetSocketAddress> mayUseLast) {
+            InetSocketAddress address) {
         this.node = node;
         this.start = start;
         this.until = until;
         this.isHedge = isHedge;
         this.failedNodes = failedNodes;
         this.address = address;
-        this.mayUseLast = mayUseLast;
     }
 
     /** Returns an attempt that starts now and is the only one of its request. */
@@ -57,21 +52,12 @@ final class Attempt {
 
     /** Returns an attempt that goes to one address of the node, on a connection of its own. */
     static Attempt direct(Node node, InetSocketAddress address, long start, long until) {
-        return new Attempt(node, start, until, false, Set.of(), address, ANY_ADDRESS);
+        return new Attempt(node, start, until, false, Set.of(), address);
     }
 
     /** Returns a direct attempt that uses the rest of this attempt's time, and is cancelled together with it. */
     Attempt continueAt(InetSocketAddress target) {
-        return continueWith(target, ANY_ADDRESS);
-    }
-
-    /** Returns an ordinary attempt that continues this one in the same way, and may use only these last addresses. */
-    Attempt continueInPool(Predicate<InetSocketAddress> lastAddresses) {
-        return continueWith(null, lastAddresses);
-    }
-
-    private Attempt continueWith(InetSocketAddress target, Predicate<InetSocketAddress> lastAddresses) {
-        var next = new Attempt(node, Background.now(), until, isHedge, failedNodes, target, lastAddresses);
+        var next = new Attempt(node, Background.now(), until, isHedge, failedNodes, target);
         onCancel(next::cancel);
         onOverdue(next::markOverdue);
         return next;

@@ -7,10 +7,7 @@ import highwater.Dispatcher.Phase;
 import highwater.Dispatcher.Result;
 import highwater.HighwaterException.Closed;
 import highwater.HighwaterException.Unavailable;
-import java.net.InetSocketAddress;
 import java.util.List;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Semaphore;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.Function;
@@ -120,8 +117,7 @@ final class Caller {
                 List<Node> order = resolver.orderForCall(usable);
                 call.chosenByDns = order.get(0).equals(usable.get(0)) ? null : order.get(0);
                 var schedule = new Schedule(order, timing, call.until);
-                Set<InetSocketAddress> passed = ConcurrentHashMap.newKeySet();
-                Function<Attempt, Reply> transmit = attempt -> otherCluster.send(call.request, attempt, passed);
+                Function<Attempt, Reply> transmit = attempt -> otherCluster.send(call.request, attempt);
                 new Dispatcher(transmit, sender::isClosed, schedule, limiter, admitted).run();
             }
         } finally {

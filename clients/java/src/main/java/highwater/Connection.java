@@ -72,7 +72,7 @@ final class Connection {
     }
 
     /** Returns whether the connection is at a last address that no later answer has confirmed. */
-    boolean isAtLastAddress() {
+    private boolean isAtLastAddress() {
         return choice.isLast(address);
     }
 

@@ -103,15 +103,6 @@ public final class HighwaterClient implements AutoCloseable {
         return sequenceBuilder(name).rangeSize(rangeMin, rangeMax).build();
     }
 
-    /**
-     * Returns the handle for a sequence, with its own range sizes and its own limit on the age of ids.
-     *
-     * @throws IllegalStateException if the handle is already open with other settings
-     */
-    public Sequence sequence(String name, int rangeMin, int rangeMax, Duration maxAge) {
-        return sequenceBuilder(name).rangeSize(rangeMin, rangeMax).maxAge(maxAge).build();
-    }
-
     /** Returns a builder for a sequence's handle with its own settings, such as a reserve. */
     public Sequence.Builder sequenceBuilder(String name) {
         return new Sequence.Builder(this, name);

@@ -51,11 +51,6 @@ final class HttpTransport implements Transport {
             if (isOver(attempt)) {
                 throw new SocketException("the attempt ended before it was sent");
             }
-            if (connection.isAtLastAddress() && !attempt.mayUseLast.test(connection.address)) {
-                attempt.detach();
-                release(origin, connection);
-                throw new NoResponse(false, new UncheckedAddress(), Resolver.LAST_ADDRESS_HINT);
-            }
             sent = true;
             connection.closeAfter(attempt.until - Background.now());
             Response response = connection.exchange(method, target, headers, body);

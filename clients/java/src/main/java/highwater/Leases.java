@@ -14,17 +14,12 @@ import java.util.Set;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.function.IntConsumer;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
 
 /** Leases ranges through the fence, and shrinks a refill until it fits the limits of the sequence and the quotas. */
 final class Leases {
     /** The divisor for a lease that competes with other workers for a rate quota. */
     private static final int CONTENDED_DIVISOR = 4;
     private static final int KEY_BYTES = 16;
-    // Releases 0.1.0 and 0.2.0 report a quota's limit only in the error's text.
-    private static final Pattern RATE = Pattern.compile("(\\d{1,18}) (?:values|ids) (?:a|per) second");
-    private static final Pattern LEASE_MAX = Pattern.compile("at most (\\d{1,18})");
 
     /** A top-up is sent as optional, and gives up if a rate quota is used up and a smaller lease would not help. */
     private enum Purpose { RANGE, TOP_UP }
@@ -250,7 +245,7 @@ final class Leases {
         if (count <= rate) {
             return (count - 1) / CONTENDED_DIVISOR + 1;
         }
-        long reported = rate > 0 ? rate : limit(problem, "lease_max", LEASE_MAX);
+        long reported = rate > 0 ? rate : limit(problem, "lease_max");
         int limit = reported > 0 && reported < count ? (int) reported : count / 2;
         onLimit.accept(limit);
         return limit;
@@ -258,7 +253,7 @@ final class Leases {
 
     /** Returns the ids per second of a rate quota, or 0 for any other error. */
     private static long rate(Json problem) {
-        return isRateQuota(problem) ? limit(problem, "ids_per_second", RATE) : 0;
+        return isRateQuota(problem) ? limit(problem, "ids_per_second") : 0;
     }
 
     /** Returns whether a limit on the ids or the requests per second caused the error. */
@@ -266,8 +261,7 @@ final class Leases {
         return problem.text("code").equals("quota") && problem.isTrue("retryable");
     }
 
-    private static long limit(Json problem, String field, Pattern inText) {
-        Matcher text = inText.matcher(problem.text("detail"));
-        return problem.hasInteger(field) ? problem.saturated(field) : text.find() ? Long.parseLong(text.group(1)) : 0;
+    private static long limit(Json problem, String field) {
+        return problem.hasInteger(field) ? problem.saturated(field) : 0;
     }
 }

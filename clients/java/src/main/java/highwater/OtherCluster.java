@@ -3,10 +3,7 @@ package highwater;
 import highwater.Sender.Request;
 import java.io.IOException;
 import java.io.InterruptedIOException;
-import java.net.InetSocketAddress;
-import java.util.HashSet;
 import java.util.List;
-import java.util.Set;
 
 /**
  * Names the client's cluster in each attempt, and decides what follows if an address leads to another cluster.
@@ -32,19 +29,11 @@ final class OtherCluster {
         this.timing = timing;
     }
 
-    /** Sends a request that has only one attempt. */
+    /** Sends one attempt of a call. All steps after a refusal run on this thread, so hedging continues meanwhile. */
     Reply send(Request request, Attempt attempt) {
-        return send(request, attempt, new HashSet<>());
-    }
-
-    /**
-     * Sends one attempt of a call. All steps after a refusal run on this thread, so hedging continues meanwhile. The
-     * call's attempts share {@code passed}, which has the addresses that have passed the {@link AddressCheck}.
-     */
-    Reply send(Request request, Attempt attempt, Set<InetSocketAddress> passed) {
         String cluster = fence.cluster();
         long mark = resolver.takeMark(attempt.node);
-        Reply reply = new AddressCheck(sender, attempt, cluster, passed).send(request);
+        Reply reply = sender.send(request, attempt, cluster);
         if (cluster == null || !isRefusal(request, reply, cluster)) {
             return reply;
         }
@@ -75,8 +64,13 @@ final class OtherCluster {
         boolean isConfirmed = resolver.hasAnswerSince(node, mark);
         Reply reply = sender.send(Request.CLUSTER, attempt, null);
         String cluster = fence.cluster();
-        if (cluster == null || isConfirmed || !reply.isFromLastAddress()
-                || !isRefusal(Request.CLUSTER, reply, cluster)) {
+        if (cluster == null || isConfirmed || !reply.isFromLastAddress()) {
+            return reply;
+        }
+        // The request names no cluster, so a node of another cluster may reject only the token. If the token file has a
+        // new token, the reply is not a rejection.
+        boolean isTokenRejected = reply.kind() == Reply.Kind.REJECTED && reply.isUnauthenticated();
+        if (!isTokenRejected && !isRefusal(Request.CLUSTER, reply, cluster)) {
             return reply;
         }
         sender.avoid(node, reply);
@@ -87,14 +81,10 @@ final class OtherCluster {
 
     private static boolean isRefusal(Request request, Reply reply, String cluster) {
         if (reply.kind() == Reply.Kind.SUCCESS) {
-            // An agent and a node before 0.10.0 ignore the name.
+            // An agent ignores the name, so its grant decides.
             return (request.isLease() || request == Request.CLUSTER) && reply.reportsOtherThan(cluster);
         }
-        if (reply.isOtherCluster()) {
-            return true;
-        }
-        // If the token file has a new token, the reply is not a rejection.
-        return reply.kind() == Reply.Kind.REJECTED && reply.isFromLastAddress() && reply.isUnauthenticated();
+        return reply.isOtherCluster();
     }
 
     /** Returns the result of an attempt that a confirmed URL has refused. */
@@ -107,7 +97,7 @@ final class OtherCluster {
             return skipped(attempt.node);
         }
         if (fence.pinned == null) {
-            // An older node has already served the request, and a further one could exceed the token's quota.
+            // An agent has already served the request, and a further one could exceed the token's quota.
             boolean isKept = refusal.kind() == Reply.Kind.SUCCESS && refusal.isFrom(poll.responder());
             // The fence follows a higher epoch, and rejects any other grant.
             return isKept ? refusal : sender.send(request, attempt.continueAt(poll.responder()), null);

@@ -46,12 +46,6 @@ record Reply(Kind kind, int status, Map<String, String> headers, Json body, Stri
         return new Reply(Kind.NOT_APPLIED, 0, Map.of(), null, message, hint, cause, null);
     }
 
-    /** Returns the error that an older node of another cluster does not send. */
-    static Reply otherCluster(Node node) {
-        String body = "{\"code\": \"other_cluster\", \"outcome\": \"not_applied\"}";
-        return of(node, new Transport.Response(409, Map.of(), body));
-    }
-
     /** Returns the error of a call that no node served. {@code last} is null if no attempt has ended. */
     static Unavailable unavailable(Reply last) {
         if (Thread.currentThread().isInterrupted()) {
@@ -73,11 +67,6 @@ record Reply(Kind kind, int status, Map<String, String> headers, Json body, Stri
     /** Returns the same response with another interpretation. */
     Reply with(Kind newKind, String newMessage, String newHint) {
         return new Reply(newKind, status, headers, body, newMessage, newHint, cause, source);
-    }
-
-    /** Returns the same response from another source. */
-    Reply from(Transport.Source newSource) {
-        return new Reply(kind, status, headers, body, message, hint, cause, newSource);
     }
 
     /** Returns whether this is a node's error with that code. */

@@ -19,8 +19,6 @@ final class Sender {
      */
     record Request(String method, String path, String body, String key, boolean isOptional) {
         static final Request CLUSTER = new Request("GET", "/v1/cluster", "", null);
-        /** The same request for the {@link AddressCheck}, which also accepts a response that no node sent. */
-        static final Request IDENTITY = new Request("GET", "/v1/cluster", "", null);
 
         Request(String method, String path, String body, String key) {
             this(method, path, body, key, false);
@@ -58,7 +56,7 @@ final class Sender {
     Reply send(Request request, Attempt attempt, String cluster) {
         String secret = token.secret();
         Reply reply = send(request, attempt, cluster, secret);
-        if (reply.isFromLastAddress() && request != Request.IDENTITY && !isFromNode(request, reply)) {
+        if (reply.isFromLastAddress() && !isFromNode(request, reply)) {
             avoid(attempt.node, reply);
             return otherService(attempt.node, reply);
         }
@@ -136,7 +134,7 @@ final class Sender {
         if (request == Request.CLUSTER && attempt.address != null) {
             return Math.max(left / 2, NODE_TIMEOUT_MIN);
         }
-        if (request == Request.CLUSTER || request == Request.IDENTITY) {
+        if (request == Request.CLUSTER) {
             return 50;
         }
         // The node's own error must arrive in time.

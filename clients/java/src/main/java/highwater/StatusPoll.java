@@ -60,7 +60,7 @@ final class StatusPoll {
         if (reply.kind() == Reply.Kind.SUCCESS) {
             return reply.body().text("cluster").equals(cluster) && hasQuorum(reply.body());
         }
-        if (isLimited(reply)) {
+        if (reply.hasCode("quota") || reply.hasCode("overloaded")) {
             return true;
         }
         // The URL may be a proxy that forwards only leases.
@@ -68,10 +68,6 @@ final class StatusPoll {
                 ? reply.status() >= 300 && reply.status() < 500
                 : reply.kind() == Reply.Kind.REJECTED && !reply.isOtherCluster();
         return isRejected && !hasUrlFailed;
-    }
-
-    private static boolean isLimited(Reply reply) {
-        return reply.hasCode("quota") || reply.hasCode("overloaded");
     }
 
     /** Ignores the field {@code leader}, because a leader without a quorum still names itself. */
@@ -107,12 +103,9 @@ final class StatusPoll {
         Attempt attempt = register(Attempt.direct(node, address, start, until));
         Reply reply = sender.sendWithoutReload(Request.CLUSTER, attempt, cluster);
         boolean isRefusingUrl = node.equals(refused.node);
-        // An older node of the other cluster serves the request, and applies its own limits.
-        boolean hasServed = isRefusingUrl && refusal.isFrom(address) && refusal.kind() == Reply.Kind.SUCCESS;
-        boolean isEvidence = !(hasServed && isLimited(reply));
         // A request that discardAll or close has ended is no evidence against the cluster.
         if (attempt.isCancelled() || sender.isClosed()
-                || isEvidence && stillRuns(reply, cluster, isRefusingUrl || refused.failedNodes.contains(node))) {
+                || stillRuns(reply, cluster, isRefusingUrl || refused.failedNodes.contains(node))) {
             mayStillRun.complete(null);
         } else if (isRefusingUrl && reply.status() != 0) {
             noteResponder(address, reply);

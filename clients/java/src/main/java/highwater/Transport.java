@@ -30,15 +30,6 @@ interface Transport {
         }
     }
 
-    /** The cause of a {@link NoResponse} if {@link Attempt#mayUseLast} has rejected the connection's address. */
-    final class UncheckedAddress extends Exception {
-        private static final long serialVersionUID = 1;
-
-        UncheckedAddress() {
-            super("the cluster at the last known address has not been checked");
-        }
-    }
-
     /** The reason that a request got no complete response. */
     final class NoResponse extends Exception {
         private static final long serialVersionUID = 1;

@@ -81,7 +81,7 @@ class MaxAgeTest extends Support {
     @Test
     void slowLeasesServeOnlyTheirWaitingBatch() {
         duringLease = () -> millis.addAndGet(1_000);
-        Sequence photos = client.sequence("photos", 10, 10, SECOND);
+        Sequence photos = client.sequenceBuilder("photos").rangeSize(10, 10).maxAge(SECOND).build();
 
         assertArrayEquals(LongStream.rangeClosed(1, 25).toArray(), photos.nextIds(25));
         assertEquals(List.of(10L, 10L, 8L), requested);

@@ -105,7 +105,7 @@ class OtherClusterTest extends Support {
     }
 
     @Test
-    void quotaBehindBalancerKeepsClientIfNewerNodeHasRefused() {
+    void quotaBehindBalancerKeepsClient() {
         leaseSource = new Transport.Source(new InetSocketAddress("127.0.0.1", REFUSING.port()), false);
         onStatus(REFUSING, 1, attempt -> retryable("quota", 1));
 

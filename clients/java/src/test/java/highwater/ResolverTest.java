@@ -51,8 +51,6 @@ class ResolverTest extends Support {
     private volatile Resolver.Dns dns = answering(FIRST);
     /** The response of the first server, or null for its address. */
     private volatile Response override;
-    /** Replaces that response for the status request, unless it is null. */
-    private volatile Response statusOverride;
     private volatile boolean keepsAlive;
     private int port;
     private Node node;
@@ -78,9 +76,6 @@ class ResolverTest extends Support {
             connections.add(exchange.getRemoteAddress().getPort());
             var own = new Response(200, Map.of(), "{\"sequence\":\"read\",\"address\":\"" + address + "\"}");
             Response response = override != null && address.equals(FIRST) ? override : own;
-            if (statusOverride != null && exchange.getRequestURI().getPath().equals(Sender.Request.CLUSTER.path())) {
-                response = statusOverride;
-            }
             byte[] body = response.body().getBytes(UTF_8);
             response.headers().forEach(exchange.getResponseHeaders()::add);
             if (!keepsAlive) {
@@ -310,41 +305,13 @@ class ResolverTest extends Support {
     }
 
     @Test
-    void rejectionAtLastAddressIsRefusalOnlyIfItSuggestsAnotherCluster() {
-        beginOutage(PATIENT, FAILING);
-
-        override = rejection("unknown_sequence");
-        statusOverride = member("other");
-        assertBlamesDns("another cluster", otherCluster().send(READ, attempt(node)));
-        statusOverride = member("own");
-        assertEquals(Reply.Kind.REJECTED, otherCluster().send(READ, attempt(node)).kind());
-        override = rejection("unauthenticated");
-        assertBlamesDns("another cluster", otherCluster().send(READ, attempt(node)));
-
-        dns = answering(FIRST);
-        connections.clear();
-        assertEquals(Reply.Kind.REJECTED, otherCluster().send(READ, attempt(node)).kind());
-        assertEquals(1, connections.size());
-    }
-
-    @Test
-    void changeReachesLastAddressUnlessItsStatusShowsAnotherCluster() {
-        keepsAlive = true;
+    void rejectionAtLastAddressIsFinalAndNeedsNoOtherRequest() {
         beginOutage(PATIENT, FAILING);
         var create = new Sender.Request("PUT", "/v1/sequences/photos", "{}", null);
+        override = rejection("unauthenticated");
 
-        for (Response status : List.of(member("other"), rejection("other_cluster"), rejection("unauthenticated"))) {
-            statusOverride = status;
-            connections.clear();
-            assertBlamesDns("another cluster", otherCluster().send(create, attempt(node)));
-            assertEquals(1, connections.size());
-        }
-        for (Response status : List.of(member("own"), rejection("quota"), new Response(502, Map.of(), "Bad Gateway"))) {
-            statusOverride = status;
-            connections.clear();
-            assertReaches(FIRST, otherCluster().send(create, attempt(node)));
-            assertEquals(List.of(connections.get(0), connections.get(0)), connections);
-        }
+        assertEquals(Reply.Kind.REJECTED, otherCluster().send(create, attempt(node)).kind());
+        assertEquals(1, connections.size());
     }
 
     @Test

@@ -42,7 +42,7 @@ class RetryTest extends Support {
         }));
         client.createSequence("photos");
         // With a maximum age of 0, no prefetch takes a fault.
-        photos = client.sequence("photos", 1, 2, Duration.ZERO);
+        photos = client.sequenceBuilder("photos").rangeSize(1, 2).maxAge(Duration.ZERO).build();
     }
 
     @Test
