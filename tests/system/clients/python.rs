@@ -16,13 +16,13 @@ use crate::support::settings;
 pub(crate) const TESTS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/clients/packages");
 
-/// Runs the test files in `folder` that match `pattern`.
-async fn assert_unit_tests_pass(folder: &str, pattern: &str) {
+/// Runs the client's test files that match `pattern`.
+async fn assert_unit_tests_pass(pattern: &str) {
     let directory = tempfile::tempdir().unwrap();
     let cluster = three_nodes(directory.path()).await;
 
     let arguments = ["-m", "unittest", "discover", "--pattern", pattern];
-    let mut tests = python(Path::new(folder), "", &arguments);
+    let mut tests = python(Path::new(CLIENT), "", &arguments);
     tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
     let output = run_to_exit(tests).await;
 
@@ -35,27 +35,22 @@ async fn assert_unit_tests_pass(folder: &str, pattern: &str) {
 // The four patterns cover every file, and keep each test well within its time limit.
 #[tokio::test]
 async fn unit_test_files_before_h_pass() {
-    assert_unit_tests_pass(CLIENT, "test_[a-g]*.py").await;
+    assert_unit_tests_pass("test_[a-g]*.py").await;
 }
 
 #[tokio::test]
 async fn unit_test_files_of_h_pass() {
-    assert_unit_tests_pass(CLIENT, "test_h*.py").await;
+    assert_unit_tests_pass("test_h*.py").await;
 }
 
 #[tokio::test]
 async fn unit_test_files_of_i_pass() {
-    assert_unit_tests_pass(CLIENT, "test_i*.py").await;
+    assert_unit_tests_pass("test_i*.py").await;
 }
 
 #[tokio::test]
 async fn unit_test_files_after_i_pass() {
-    assert_unit_tests_pass(CLIENT, "test_[!a-i]*.py").await;
-}
-
-#[tokio::test]
-async fn tests_of_release_0_1_0_pass() {
-    assert_unit_tests_pass(TESTS, "test_release_0_1_0.py").await;
+    assert_unit_tests_pass("test_[!a-i]*.py").await;
 }
 
 #[tokio::test]

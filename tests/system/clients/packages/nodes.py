@@ -16,7 +16,7 @@ PROGRAM = [*DIES_WITH_TEST, os.environ["HIGHWATER_TEST_PROGRAM"]]
 
 
 def throwaway_environment():
-    """Lets a node start without `highwater init`. Release 0.1.0 would reject the flag, but ignores the variable."""
+    """Lets a node start without `highwater init`."""
     return {**os.environ, "HIGHWATER_REQUIRE_INIT": "false"}
 
 
