@@ -78,7 +78,7 @@ class Addresses:
         self.authority = Authority(case.directory()) if scenario.tls else None
         tls = self.authority and self.authority.server_context(*map(host_name, self.nodes))
         for each in (network, self.foreign):
-            each.old_nodes = scenario.old_nodes
+            each.header_ignored = scenario.header_ignored
             each.leases_only = scenario.leases_only
             each.keeps_connections = "connections" in scenario.token
             each.tls = tls

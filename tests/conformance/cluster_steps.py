@@ -126,11 +126,11 @@ class ClusterSteps:
         wait_until(lambda: not self.lease_reaches_other())
 
     def do_changed_nothing(self) -> None:
-        routes = self.addresses.foreign.routes
-        assert set(routes) <= {"cluster", "livez"}, f"the other cluster has received {dict(routes)}"
+        served = self.addresses.foreign.served_routes
+        assert served <= {"cluster", "livez"}, f"the other cluster has served {sorted(served)}"
 
     def do_spent_nothing(self) -> None:
         foreign = self.addresses.foreign
         wait_until(self.has_met_other)
         spent = [grant for grant in foreign.delivered_by_name[self.run.name] if self.grantor(grant[0]) == "other"]
-        assert foreign.old_nodes or not spent, f"the other cluster has granted {spent}"
+        assert foreign.header_ignored or not spent, f"the other cluster has granted {spent}"

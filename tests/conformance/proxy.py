@@ -85,7 +85,8 @@ class Network:
         self.kill_leader = kill_leader
         self.fault = None
         self.advertised: dict[str, str] = {}  # replacements for the nodes' addresses in the cluster's status
-        self.old_nodes = False  # whether the proxies remove the header that a node before 0.10.0 ignores
+        self.served_routes: set[str] = set()  # the routes at which a node has returned a success
+        self.header_ignored = False  # whether the proxies remove Highwater-Cluster, which an agent ignores
         self.leases_only = False  # whether the proxies respond to other requests with 404
         self.keeps_connections = False  # whether a connection to a node stays open as long as the client's
         self.tls: ssl.SSLContext | None = None
@@ -173,6 +174,8 @@ class Network:
 
     def record(self, route, response, body, connection, is_optional):
         with self.lock:
+            if response.status < 300:
+                self.served_routes.add(route)
             if response.headers.get_content_type() == "application/problem+json":
                 code = json.loads(body)["code"]
                 self.problems[code] += 1
@@ -294,7 +297,7 @@ class Handler(BaseHTTPRequestHandler):
         if page := proxy.own_page(route):
             self.respond(page.status, [("Content-Type", page.content_type)], page.body)
             return
-        if network.old_nodes:
+        if network.header_ignored:
             del self.headers["Highwater-Cluster"]
         network.hang_if_first_node(proxy, route)
         race, is_first = network.join_race(route)

@@ -51,7 +51,7 @@ class Scenario:
     tls: bool = False
     bare: bool | str = False
     sends_token: bool = True
-    old_nodes: bool = False
+    header_ignored: bool = False
     leases_only: bool = False
     only: str | None = None
     long: bool = False

@@ -373,10 +373,10 @@ class Run:
         for index, pause_ms in enumerate(pauses_ms):
             assert lone[index + 1].seconds - lone[index].seconds > 0.8 * pause_ms / 1000, f"the client sent {lone}"
 
-    def do_advance(self, to, changed=True, keyed=True):
+    def do_advance(self, to, changed=True):
         reply = self.expect(lambda: self.driver.call("advance", to=str(to)))
         assert reply == {"changed": changed}, reply
-        assert (self.network.last_advance_key is not None) == keyed, self.network.last_advance_key
+        assert self.network.last_advance_key, "the advance has no idempotency key"
 
     def do_retire(self):
         self.expect(lambda: self.driver.call("retire"))
