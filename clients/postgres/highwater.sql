@@ -356,7 +356,7 @@ END $$;
 --
 --   last          The last id of the current range, negated.
 --   ticket        The seal of that id, minus the number of ids left in the range. nextval takes one.
---   spare_first   The first id of the spare range.
+--   spare_first   The first id of the spare range, negated while the buffer is stopped.
 --   spare_last    The seal of that id, minus the size of the spare range.
 --   stamp         The time of the next review and the low-water level, XOR the fingerprint.
 --   origin        The latest id at the start of the measurement of demand, as if the ranges since
@@ -385,6 +385,10 @@ END $$;
 --   breaks the seal of an id, and removes ids from a count. A rollback of ALTER SEQUENCE also undoes the
 --   transaction's later changes to that register. Unless the transaction has altered `ticket` too, that
 --   earlier value can pass the test and repeat ids, as it would in a serial.
+-- * Lost grants. A range below the buffer's ids proves that the cluster grants ids again. A higher range may
+--   belong to another shard, so the buffer stops: it keeps its ids, but stores no range until the recovery of
+--   `highwater postgres convert`. The stop has no seal, so it outlasts a discard and a restart, and a copy
+--   inherits it. A lease from before a discard stops nothing, because the recovery may have run since.
 -- * Upgrades. A running function of release 0.7.0 takes the ids from `counter` up to `last`, so `last`
 --   is negative. It can also take the first id of the spare range, which it then removes.
 --
@@ -519,7 +523,7 @@ DECLARE
     started_ms CONSTANT bigint := date_part('epoch', pg_postmaster_start_time()) * 1000;
     settings CONSTANT jsonb := highwater.settings() -> sequence_name;
     last_id CONSTANT bigint := -highwater.load(sequence_name, 'last');
-    spare_first CONSTANT bigint := highwater.load(sequence_name, 'spare_first');
+    spare_first CONSTANT bigint := abs(highwater.load(sequence_name, 'spare_first'));
     fingerprint bigint;
     stamp bigint;
     review_ms bigint;
@@ -701,6 +705,16 @@ END $$;
 CREATE OR REPLACE FUNCTION highwater.is_unchanged(b highwater.buffer, earlier highwater.buffer) RETURNS boolean
 RETURN (b).is_own AND (b).highest_id = (earlier).highest_id AND (b).discards = (earlier).discards;
 
+-- Fails if the buffer is stopped. The value -1 is that of a new register.
+CREATE OR REPLACE FUNCTION highwater.require_running(sequence_name text) RETURNS void
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    IF highwater.load(sequence_name, 'spare_first') < -1 THEN
+        RAISE object_not_in_prerequisite_state USING MESSAGE = 'the cluster granted ids again, so this key accepts '
+            'no range until the recovery has run; see docs/operate/shards.md#recovery';
+    END IF;
+END $$;
+
 -- Makes `granted` the spare range, unless the buffer has changed since before its lease.
 CREATE OR REPLACE FUNCTION highwater.store_range(sequence_name text, granted highwater.id_range, earlier highwater.buffer)
 RETURNS void
@@ -708,18 +722,22 @@ LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     b highwater.buffer;
 BEGIN
+    PERFORM highwater.lock_buffer(sequence_name);
+    b := highwater.read_buffer(sequence_name);
     IF granted.first_id <= earlier.highest_id THEN
+        IF coalesce(pg_sequence_last_value('highwater.discards'), 0) = earlier.discards THEN
+            PERFORM highwater.store(sequence_name, 'spare_first', -greatest(abs(highwater.load(sequence_name, 'spare_first')), 2));
+        END IF;
         RAISE object_not_in_prerequisite_state USING MESSAGE = format('the cluster granted %s after %s, so it has '
-            'lost grants or is another cluster; see docs/operate/shards.md#after-a-restore-of-the-cluster',
-            granted.first_id, earlier.highest_id);
+            'lost grants or is another cluster; see docs/operate/shards.md#recovery', granted.first_id, earlier.highest_id);
     END IF;
+    -- Another refill may have stopped the buffer during this lease.
+    PERFORM highwater.require_running(sequence_name);
     IF granted.size > 1 AND earlier.increment % granted.increment <> 0 THEN
         RAISE object_not_in_prerequisite_state USING MESSAGE = format(
             'its increment has changed to %s; run highwater postgres convert again', granted.increment);
     END IF;
 
-    PERFORM highwater.lock_buffer(sequence_name);
-    b := highwater.read_buffer(sequence_name);
     IF highwater.is_unchanged(b, earlier) AND b.increment = earlier.increment THEN
         PERFORM highwater.store(sequence_name, 'spare_last', -1);
         IF b.max_age_ms IS NOT NULL THEN
@@ -967,6 +985,7 @@ BEGIN
         END IF;
         node := coalesce(pg_sequence_last_value('highwater.node'), 0);
         BEGIN
+            PERFORM highwater.require_running(sequence_name);
             IF highwater.try_node(node, sequence_name, b, target, is_optional,
                 CASE WHEN is_optional THEN begun_ms + optional_timeout_ms ELSE highwater.clock_ms() + timeout_ms END)
             THEN

@@ -21,6 +21,10 @@ const WIDE_IDS: u64 = 1_000_000_000_000;
 /// The smallest reserve of a wide key.
 const WIDE_FLOOR: u64 = 100_000;
 
+/// Whether the buffer of the sequence `name` is stopped. It also works with the routines of earlier
+/// releases.
+const IS_STOPPED: &str = "highwater.load(name, 'spare_first') < -1";
+
 /// Returns the setting of each buffer that the shard has.
 async fn settings(shard: &Shard) -> Result<BTreeMap<String, Mode>, Error> {
     if !shard.setup.has_settings {
@@ -70,6 +74,7 @@ pub(crate) async fn read(
             seconds_left: Some(0),
             increment: installation.increments.get(&name).copied().unwrap_or(0),
             has_leased: false,
+            is_stopped: false,
             is_intact: has_registers && matches!(setting, Setting::Present(_)),
         };
         buffers.insert(name, buffer);
@@ -81,7 +86,7 @@ pub(crate) async fn read(
     let mut intact: Vec<_> = buffers.values_mut().filter(|it| it.is_intact).collect();
     for batch in intact.chunks_mut(BATCH) {
         let query = format!(
-            "SELECT json_build_array(ids_left, seconds_left::numeric, is_own AND highest_id >= 0)
+            "SELECT json_build_array(ids_left, seconds_left::numeric, is_own AND highest_id >= 0, {IS_STOPPED})
              FROM unnest({}) WITH ORDINALITY AS names (name, position),
                  highwater.reserves(name), highwater.read_buffer(name) ORDER BY position",
             array(batch.iter().map(|it| &it.sequence))
@@ -92,7 +97,12 @@ pub(crate) async fn read(
             states => states?,
         };
         for (buffer, state) in batch.iter_mut().zip(states) {
-            (buffer.ids_left, buffer.seconds_left, buffer.has_leased) = state;
+            (
+                buffer.ids_left,
+                buffer.seconds_left,
+                buffer.has_leased,
+                buffer.is_stopped,
+            ) = state;
         }
     }
     Ok(buffers)
@@ -110,6 +120,25 @@ pub(crate) async fn unused_ids(shard: &Shard, name: &str) -> Result<Vec<[u64; 2]
     );
     let rows: Vec<Option<[u64; 2]>> = shard.read(&query).await?;
     Ok(rows.into_iter().flatten().collect())
+}
+
+/// Returns whether a buffer accepts no range, because it has seen the cluster grant ids again.
+pub(crate) async fn is_stopped(shard: &Shard, name: &str) -> Result<bool, Error> {
+    let name = literal(name);
+    let query = format!("SELECT to_json({IS_STOPPED}) FROM (VALUES ({name})) AS buffer (name)");
+    Ok(shard.read::<bool>(&query).await? == [true])
+}
+
+/// Lets a stopped buffer accept ranges again. The caller must have raised the mark, and then
+/// discarded the buffers, so that no earlier lease is stored.
+pub(crate) async fn resume(shard: &Shard, name: &str) -> Result<(), Error> {
+    let name = literal(name);
+    let statement = format!(
+        "SELECT highwater.lock_buffer({name});
+         SELECT highwater.store(name, 'spare_first', -highwater.load(name, 'spare_first'))
+         FROM (VALUES ({name})) AS buffer (name) WHERE {IS_STOPPED}"
+    );
+    shard.execute(&statement, End::Commit).await
 }
 
 /// Returns the statement that creates, changes or repairs these buffers, given their increments.

@@ -3,7 +3,7 @@
 A bug is a list of exact substitutions, so no bug is in the script. A test fails if its text has changed.
 """
 
-from interleaving import DESCENDING, DISCARDED, EXHAUSTED, OVERFLOW, REPEATED, UNGRANTED, WAITING, WASTED
+from interleaving import DESCENDING, DISCARDED, EXHAUSTED, OVERFLOW, REPEATED, STOPPED, UNGRANTED, WAITING, WASTED
 
 
 class Bug:
@@ -34,13 +34,14 @@ START_SPARE = "CALL highwater.start_range(sequence_name, b.highest_id, b.spare_i
 SPARE_SIZE = "((granted.size - 1) * granted.increment / b.increment + 1));"
 SEAL = "hashint8extended(id, hashint8extended(increment, fingerprint))"
 PATH = "hashtextextended(pg_relation_filepath(ticket)"
+REQUIRE_RUNNING = "PERFORM highwater.require_running(sequence_name);\n"
 STAMP_KEY = "highwater.fingerprint_of(highwater.register(sequence_name, 'ticket'))"
 
 # The lock
 
 CALLER_LOCKS = Bug(WAITING, ("RETURN highwater.redeem(", LOCK + "RETURN highwater.redeem("))
 REVIEW_UNLOCKED = Bug(REPEATED, remove(LOCK, before=READ + "    IF NOT b.is_own"))
-STORE_UNLOCKED = Bug(DISCARDED, remove(LOCK, before=READ + "    IF highwater.is_unchanged"))
+STORE_UNLOCKED = Bug(DISCARDED, remove(LOCK, before=READ + "    IF granted.first_id"))
 HASTEN_UNLOCKED = Bug(DISCARDED, remove(LOCK, before=READ + "    IF b.is_own"))
 DISCARD_UNLOCKED = Bug(DISCARDED, remove("PERFORM highwater.lock_buffer(name);"))
 DISCARDS_IGNORED = Bug(DISCARDED, remove(" AND (b).discards = (earlier).discards"))
@@ -71,6 +72,17 @@ TICKET_NOT_CLEARED_AND_LAST_FIRST = Bug(UNGRANTED, remove(CLEAR_TICKET), *move(W
 COUNTER_WRITTEN_AFTER_TICKET = Bug(REPEATED, *move(WRITE_COUNTER, after=WRITE_TICKET))
 LATE_LEASE_STORED = Bug(DESCENDING, remove(" AND (b).highest_id = (earlier).highest_id"))
 LOWER_LEASE_STORED = Bug(REPEATED, ("IF granted.first_id <= earlier.highest_id THEN", "IF false THEN"))
+
+# Lost grants
+
+STOP_NOT_STORED = Bug(UNGRANTED, ("-greatest(abs(highwater.load(sequence_name, 'spare_first')), 2)", "0"))
+STOP_IGNORED_AFTER_LEASE = Bug(UNGRANTED, remove(REQUIRE_RUNNING, before="    IF granted.size > 1"))
+STOP_IGNORES_DISCARD = Bug(
+    STOPPED, ("IF coalesce(pg_sequence_last_value('highwater.discards'), 0) = earlier.discards THEN", "IF true THEN")
+)
+STOP_DROPS_SPARE = Bug(
+    WASTED, (":= abs(highwater.load(sequence_name, 'spare_first'));", ":= highwater.load(sequence_name, 'spare_first');")
+)
 
 # Cancellation
 
@@ -137,6 +149,6 @@ LAST_POSITIVE = Bug(
 SPARE_FIRST_OFFSET = Bug(
     UNGRANTED,
     ("'spare_first', granted.first_id)", "'spare_first', granted.first_id - 1)"),
-    ("highwater.load(sequence_name, 'spare_first');", "highwater.load(sequence_name, 'spare_first') + 1;"),
+    ("highwater.load(sequence_name, 'spare_first'));", "highwater.load(sequence_name, 'spare_first')) + 1;"),
 )
 STAMP_NEGATIVE = Bug(OVERFLOW, remove("4611686018427387903 & "))

@@ -31,6 +31,7 @@ DISCARDED = "an id outlives its discard"
 DESCENDING = "a lower range follows a higher one"
 WAITING = "an insert waits for the lock"
 WASTED = "the reserve is dropped"
+STOPPED = "a buffer stops after its recovery"
 EXHAUSTED = "a register looks almost exhausted"
 OVERFLOW = "a function of release 0.7.0 overflows"
 

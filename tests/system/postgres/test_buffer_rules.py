@@ -17,6 +17,7 @@ from interleaving import (
     OVERFLOW,
     RANGE_IDS,
     REVIEW,
+    STOPPED,
     WAITING,
     WASTED,
     Scenarios,
@@ -160,11 +161,67 @@ class Rules(Scenarios):
     def test_range_that_the_cluster_grants_again_is_not_stored(self):
         (first,) = self.take()
 
+        self.grant_again(first)
+
+        self.take_until_stopped()
+
+    # Lost grants
+
+    def grant_again(self, first, earlier="highwater.read_buffer('{name}')"):
+        """Ends a lease with a range that starts at this id. `earlier` is the buffer at the start of the lease."""
         with suppress(errors.ObjectNotInPrerequisiteState):
             granted = f"({first}, 1, {RANGE_IDS}, 0, 0, highwater.clock_ms())"
-            self.execute(f"SELECT highwater.store_range('{{name}}', {granted}, highwater.read_buffer('{{name}}'))")
+            self.execute(f"SELECT highwater.store_range('{{name}}', {granted}, {earlier})")
 
-        self.use_both_ranges()
+    def take_until_stopped(self):
+        with suppress(errors.ObjectNotInPrerequisiteState):
+            for _ in range(2 * RANGE_IDS + 1):
+                self.take()
+
+    def give_next_range_to_another_shard(self):
+        """Assumes that the cluster has lost the grant of the ids above its mark."""
+        mark = self.cluster.mark(self.name)
+        self.foreign_ranges.append(range(mark + 1, mark + RANGE_IDS + 1))
+
+    @detects(bugs.STOP_NOT_STORED)
+    def test_buffer_that_has_seen_a_repeat_leases_no_higher_range(self):
+        (first,) = self.take()
+        self.give_next_range_to_another_shard()
+
+        self.grant_again(first)
+
+        self.take_until_stopped()
+
+    @detects(bugs.STOP_IGNORED_AFTER_LEASE)
+    def test_range_that_was_leased_before_the_stop_is_not_stored(self):
+        self.execute(FILL)
+        self.give_next_range_to_another_shard()
+        self.stop("before write node")
+
+        self.grant_again(1)
+
+        self.finish()
+        self.take_until_stopped()
+
+    @detects(bugs.STOP_DROPS_SPARE)
+    def test_stopped_buffer_keeps_its_ids(self):
+        (first,) = self.take()
+
+        self.grant_again(first)
+
+        self.take_until_stopped()
+        self.assertEqual(len(self.ids), 2 * RANGE_IDS, WASTED)
+
+    @detects(bugs.STOP_IGNORES_DISCARD)
+    def test_lease_from_before_the_recovery_does_not_stop_the_buffer(self):
+        (first,) = self.take()
+        earlier = value(self.admin, self.sql("SELECT highwater.read_buffer('{name}')::text"))
+        self.execute(DISCARD)
+
+        self.grant_again(first, f"'{earlier}'")
+
+        self.take_until_stopped()
+        self.assertGreater(len(self.ids), 1, STOPPED)
 
     # Cancellation
 
