@@ -11,12 +11,12 @@ WITH registers AS (
         AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'highwater')
     JOIN pg_sequence ON seqrelid = c.oid
 ), ends (id) AS (
-    SELECT abs(value) FROM registers WHERE register = 'last' AND value <> -1
+    SELECT abs(value) FROM registers WHERE register IN ('last', 'spare_first') AND value <> -1
     UNION ALL
-    SELECT value FROM registers WHERE register IN ('spare_first', 'spare_last')
+    SELECT value FROM registers WHERE register = 'spare_last'
     UNION ALL
     -- The low 32 bits of a seal are set, so those of the register give the size of the range.
-    SELECT f.value + (4294967295 - (l.value::bigint & 4294967295) - 1)::numeric * c.increment
+    SELECT abs(f.value) + (4294967295 - (l.value::bigint & 4294967295) - 1)::numeric * c.increment
     FROM registers f, registers l, registers c
     WHERE (f.register, l.register, c.register) = ('spare_first', 'spare_last', 'counter') AND l.value < -1
 )

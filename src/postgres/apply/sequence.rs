@@ -136,6 +136,17 @@ impl<'a> Conversion<'a> {
         Ok(())
     }
 
+    /// Lets the stopped buffers accept ranges again, after the recovery and its discard.
+    pub(super) async fn resume(&self) -> Result<(), Error> {
+        let buffered = self.parts().filter(|(_, part)| part.buffer.is_some());
+        let name = self.sequence.group.name.as_str();
+        each(buffered, async |(shard, _)| {
+            buffer::resume(shard, name).await
+        })
+        .await?;
+        Ok(())
+    }
+
     /// Updates the records of a sequence that needs no change, and fills the reserves that a restart
     /// has emptied.
     pub(super) async fn refresh(&self) -> Result<(), Error> {

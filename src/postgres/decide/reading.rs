@@ -24,6 +24,8 @@ pub(crate) struct Reading {
     pub(crate) repeating: BTreeSet<Holder>,
     /// The cluster that has granted the ids, if the present one has yet to recover them.
     pub(crate) former_cluster: Option<String>,
+    /// A shard whose buffer has seen the cluster grant ids again.
+    pub(crate) stopped_shard: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

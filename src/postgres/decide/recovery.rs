@@ -81,6 +81,13 @@ impl Group<'_> {
         if let Some(finding) = leased.and_then(|it| self.id_above_mark(it, found)) {
             return Some(finding);
         }
+        if let Some(shard) = &reading.stopped_shard {
+            let name = &self.name;
+            let what =
+                format!("the buffer of {name} has stopped, because the cluster granted ids again");
+            let finding = Finding::new(what, HINT).risking(Risk::RepeatedIds);
+            return Some(finding.caused_by("stopped buffer", name).on(shard));
+        }
         // The mark may have passed the listed shards' ids since, or be below those of other users.
         let former = reading.former_cluster.as_ref()?;
         let what = format!("the shards' cluster {former} was restored or replaced");

@@ -26,6 +26,7 @@ pub(crate) async fn ids(
     }
     Ok(Reading {
         former_cluster,
+        stopped_shard: stopped_shard(group, shards).await?,
         ..Reading::new(group, &positions, repeating)
     })
 }
@@ -45,6 +46,18 @@ pub(crate) async fn shared(
 
 pub(crate) fn has_code(error: &ClientError, code: ProblemCode) -> bool {
     (error.problem()).is_some_and(|problem| ProblemCode::of(problem) == Some(code))
+}
+
+/// Returns a shard whose buffer is stopped. This run may have resumed it since the survey.
+async fn stopped_shard(group: &Group<'_>, shards: &[Shard]) -> Result<Option<String>, Error> {
+    for (shard, part) in parts_of(group, shards) {
+        if part.buffer.is_some_and(|buffer| buffer.is_stopped)
+            && buffer::is_stopped(shard, group.name.as_str()).await?
+        {
+            return Ok(Some(shard.to_string()));
+        }
+    }
+    Ok(None)
 }
 
 async fn read_positions(group: &Group<'_>, shards: &[Shard]) -> Result<Vec<Positions>, Error> {

@@ -35,6 +35,9 @@ pub(crate) struct Buffer {
     /// Whether this database, and not only its original, has leased ids since its server started.
     #[serde(skip_serializing)]
     pub(crate) has_leased: bool,
+    /// Whether it accepts no range, because it has seen the cluster grant ids again.
+    #[serde(skip_serializing)]
+    pub(crate) is_stopped: bool,
     /// Whether its setting and all its registers exist unaltered.
     #[serde(skip_serializing)]
     pub(crate) is_intact: bool,
