@@ -1,14 +1,18 @@
 -- Defines the guard: event triggers that keep converted keys converted, and the schema highwater intact.
 --
 -- A schema tool with the old model would otherwise give each shard a local counter again, and all of
--- them would store the id 1. `highwater postgres convert` runs this script after convert.sql.
+-- them would store the id 1. `highwater postgres convert` runs this script after bands.sql.
 --
 -- Invariant: after a DDL statement, each column that had the default highwater.next_id is gone, or its
 -- table still has a column with that sequence. A table can therefore be dropped, renamed or widened, and
 -- its key can move to a new column.
 --
--- PostgreSQL does not report a replaced default, so the first trigger saves the defaults in a parameter
--- and the second compares them. A list in a table would be published, and wrong after a restore.
+-- PostgreSQL does not report a replaced default, so the first trigger saves the defaults and the second
+-- compares them. A list in a table would be published, and wrong after a restore.
+--
+-- Only the second trigger knows the statement's table, and reading the defaults of all tables is slow. For
+-- ALTER TABLE, the first therefore only opens a cursor, which keeps its snapshot of the catalog until the second
+-- reads it. PostgreSQL cannot print a default after its function is dropped, so a DROP saves all in a parameter.
 
 CREATE OR REPLACE FUNCTION highwater.is_guarded() RETURNS boolean
 RETURN coalesce(highwater.parameter('highwater.guard')::boolean, true);
@@ -28,7 +32,8 @@ CREATE OR REPLACE FUNCTION highwater.continues_locally(relation oid, number smal
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     -- A discard leaves these registers in place.
-    leased_id CONSTANT bigint := coalesce(nullif(highwater.load(sequence_name, 'counter'), -1), highwater.load(sequence_name, 'spare_first'));
+    leased_id CONSTANT bigint := coalesce(nullif(highwater.load(sequence_name, 'counter'), -1),
+        abs(nullif(highwater.load(sequence_name, 'spare_first'), -1)), 0);
 BEGIN
     RETURN leased_id > 0 AND EXISTS (
         SELECT FROM pg_attrdef d
@@ -37,10 +42,45 @@ BEGIN
         WHERE (adrelid, adnum) = (relation, number) AND seqstart > leased_id);
 END $$;
 
+-- Returns the defaults of the tables that the current statement has altered, including their descendants. The
+-- function is STABLE, so it reads the snapshot of its cursor. OFFSET 0 makes each join an index lookup.
+CREATE OR REPLACE FUNCTION highwater.altered_defaults() RETURNS json
+LANGUAGE plpgsql STABLE SET search_path FROM CURRENT SET enable_seqscan = off AS $$
+BEGIN
+    RETURN (
+        WITH RECURSIVE altered (oid) AS (
+            SELECT objid FROM pg_event_trigger_ddl_commands() WHERE classid = 'pg_class'::regclass
+            UNION
+            SELECT inhrelid FROM altered JOIN pg_inherits ON inhparent = altered.oid)
+        SELECT json_agg(d) FROM altered,
+            LATERAL (SELECT oid FROM pg_attrdef WHERE adrelid = altered.oid OFFSET 0) AS own,
+            LATERAL (SELECT * FROM highwater.defaults() WHERE id = own.oid OFFSET 0) AS d);
+END $$;
+
+-- Reads and closes the cursor of the current ALTER TABLE. That is the latest one, because a statement can run
+-- another. Any role can open a cursor, which would then run with the trigger's privileges, so only its exact
+-- query identifies it.
+CREATE OR REPLACE FUNCTION highwater.fetch_altered_defaults() RETURNS json
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+DECLARE
+    saved CONSTANT refcursor := (SELECT name FROM pg_cursors WHERE statement = 'SELECT highwater.altered_defaults()'
+        ORDER BY length(name) DESC, name COLLATE "C" DESC LIMIT 1);
+    defaults json;
+BEGIN
+    -- DETACH PARTITION CONCURRENTLY commits between the two triggers, and changes no default.
+    IF saved IS NOT NULL THEN
+        FETCH saved INTO defaults;
+        CLOSE saved;
+    END IF;
+    RETURN defaults;
+END $$;
+
 -- The triggers run with their owner's privileges and their own settings, so that they work in every session.
 CREATE OR REPLACE FUNCTION highwater.save_defaults() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER
 SET search_path FROM CURRENT SET standard_conforming_strings = on SET quote_all_identifiers = off SET jit = off AS $$
+DECLARE
+    saved refcursor;
 BEGIN
     -- `convert` of release 0.7.0 starts with this statement and this setting, and would replace newer routines.
     -- It turns the guard off, so this rule applies regardless.
@@ -59,29 +99,27 @@ BEGIN
                 HINT = 'See docs/operate/shards.md#uninstall in Highwater''s manual. '
                     'If the change is intended, first run SET highwater.guard = off;';
         END IF;
-    ELSIF highwater.is_guarded() THEN
+    ELSIF NOT highwater.is_guarded() THEN
+        RETURN;
+    ELSIF TG_TAG = 'ALTER TABLE' THEN
+        OPEN saved NO SCROLL FOR EXECUTE 'SELECT highwater.altered_defaults()';
+    ELSE
         PERFORM set_config('highwater.saved_defaults', (SELECT json_agg(d)::text FROM highwater.defaults() d), true);
     END IF;
 END $$;
 
-CREATE OR REPLACE FUNCTION highwater.check_defaults() RETURNS event_trigger
-LANGUAGE plpgsql SECURITY DEFINER
-SET search_path FROM CURRENT SET standard_conforming_strings = on SET quote_all_identifiers = off SET jit = off AS $$
+-- Fails if the current statement has removed one of these defaults.
+CREATE OR REPLACE FUNCTION highwater.require_defaults(defaults json) RETURNS void
+LANGUAGE plpgsql STRICT SET search_path FROM CURRENT SET enable_seqscan = off AS $$
 DECLARE
-    touched oid[];
     lost record;
-    key jsonb;
 BEGIN
-    IF NOT highwater.is_guarded() THEN
-        RETURN;
-    END IF;
     FOR lost IN
         SELECT saved.*, attname
-        FROM json_to_recordset(highwater.parameter('highwater.saved_defaults')::json)
-            AS saved (id oid, relation oid, number smallint, sequence_name text)
+        FROM json_to_recordset(defaults) AS saved (id oid, relation oid, number smallint, sequence_name text)
         JOIN pg_attribute ON (attrelid, attnum) = (relation, number) AND NOT attisdropped
         JOIN pg_class c ON c.oid = relation AND relpersistence <> 't'
-        WHERE TG_TAG <> 'CREATE TABLE' AND NOT EXISTS (SELECT FROM pg_attrdef d WHERE d.oid = saved.id)
+        WHERE NOT EXISTS (SELECT FROM pg_attrdef d WHERE d.oid = saved.id)
     LOOP
         CONTINUE WHEN EXISTS (SELECT FROM highwater.defaults() d
             WHERE d.relation = lost.relation AND d.sequence_name IS NOT DISTINCT FROM lost.sequence_name);
@@ -96,13 +134,37 @@ BEGIN
             HINT = 'See docs/reference/shards.md#the-guard in Highwater''s manual. '
                 'If the change is intended, first run SET highwater.guard = off;';
     END LOOP;
+END $$;
 
-    SELECT array_agg(objid) FILTER (WHERE classid = 'pg_class'::regclass) INTO touched FROM pg_event_trigger_ddl_commands()
-    HAVING bool_or(command_tag IN ('CREATE TABLE', 'CREATE SEQUENCE'));
-    FOR key IN SELECT k FROM highwater.keys(touched) AS k
-        WHERE touched IS NOT NULL AND k ->> 'source' = 'local' AND NOT (k -> 'is_inherited')::boolean
-    LOOP
-        RAISE WARNING '%.% counts locally, so shards will repeat its ids', key ->> 'relation', quote_ident(key ->> 'column')
+CREATE OR REPLACE FUNCTION highwater.check_defaults() RETURNS event_trigger
+LANGUAGE plpgsql SECURITY DEFINER
+SET search_path FROM CURRENT SET standard_conforming_strings = on SET quote_all_identifiers = off SET jit = off AS $$
+DECLARE
+    touched oid[];
+    has_created boolean;
+    key jsonb;
+BEGIN
+    IF NOT highwater.is_guarded() THEN
+        RETURN;
+    END IF;
+    IF TG_TAG = 'ALTER TABLE' THEN
+        PERFORM highwater.require_defaults(highwater.fetch_altered_defaults());
+    ELSIF TG_TAG IN ('DROP FUNCTION', 'DROP ROUTINE') THEN
+        PERFORM highwater.require_defaults(highwater.parameter('highwater.saved_defaults')::json);
+    END IF;
+
+    -- An application may create a temporary table in each request, so that costs only this query.
+    SELECT array_agg(objid), bool_or(command_tag IN ('CREATE TABLE', 'CREATE SEQUENCE')) INTO touched, has_created
+    FROM pg_event_trigger_ddl_commands() WHERE classid = 'pg_class'::regclass AND schema_name <> 'pg_temp';
+    IF touched IS NULL THEN
+        RETURN;
+    END IF;
+    PERFORM highwater.add_band_triggers(touched);
+    IF NOT has_created THEN
+        RETURN;
+    END IF;
+    FOR key IN SELECT k FROM highwater.keys(touched) AS k WHERE k ->> 'source' = 'local' AND NOT (k -> 'is_inherited')::boolean LOOP
+        RAISE WARNING '%.% counts locally until it is converted', key ->> 'relation', quote_ident(key ->> 'column')
             USING HINT = format('Run highwater postgres convert on all shards. To keep it local, run COMMENT ON SEQUENCE %s IS %L;',
                 key ->> 'sequence', 'highwater: local');
     END LOOP;
@@ -135,16 +197,18 @@ DECLARE
     names CONSTANT name[] := '{highwater_save_defaults, highwater_check_defaults, highwater_protect_schema}';
     trigger_name name;
 BEGIN
-    -- The trigger of an earlier release lacks a tag.
+    -- The triggers of an earlier release lack a tag.
     IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_save_defaults' AND 'CREATE SCHEMA' = ANY (evttags)) THEN
         DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
         CREATE EVENT TRIGGER highwater_save_defaults ON ddl_command_start
         WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE', 'CREATE SCHEMA', 'DROP SCHEMA')
         EXECUTE FUNCTION highwater.save_defaults();
     END IF;
-    IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_check_defaults') THEN
+    IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_check_defaults' AND 'CREATE SCHEMA' = ANY (evttags)) THEN
+        DROP EVENT TRIGGER IF EXISTS highwater_check_defaults;
         CREATE EVENT TRIGGER highwater_check_defaults ON ddl_command_end
-        WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE', 'CREATE TABLE') EXECUTE FUNCTION highwater.check_defaults();
+        WHEN TAG IN ('ALTER TABLE', 'DROP FUNCTION', 'DROP ROUTINE', 'CREATE TABLE', 'CREATE SCHEMA')
+        EXECUTE FUNCTION highwater.check_defaults();
     END IF;
     IF NOT EXISTS (SELECT FROM pg_event_trigger WHERE evtname = 'highwater_protect_schema') THEN
         CREATE EVENT TRIGGER highwater_protect_schema ON sql_drop EXECUTE FUNCTION highwater.protect_schema();

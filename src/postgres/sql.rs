@@ -20,12 +20,14 @@ const FUNCTION: &str = include_str!("../../clients/postgres/highwater.sql");
 const SWITCH_RULES: &str = include_str!("../../clients/postgres/switch_rules.sql");
 const SEQUENCES: &str = include_str!("../../clients/postgres/sequences.sql");
 const CONVERT: &str = include_str!("../../clients/postgres/convert.sql");
+const BANDS: &str = include_str!("../../clients/postgres/bands.sql");
 const GUARD: &str = include_str!("../../clients/postgres/guard.sql");
 
-/// Removes the guard, the link and the token.
+/// Removes the guard, the band and its triggers, the link and the token.
 pub(super) const UNLINK: &str = "DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
     DROP EVENT TRIGGER IF EXISTS highwater_check_defaults;
     DROP EVENT TRIGGER IF EXISTS highwater_protect_schema;
+    DROP FUNCTION IF EXISTS highwater.enter_band, highwater.band CASCADE;
     DROP FUNCTION IF EXISTS highwater.set_token;
     DROP SERVER IF EXISTS highwater CASCADE";
 
@@ -77,7 +79,8 @@ pub(super) fn install() -> String {
          {FUNCTION}\n{SWITCH_RULES}\n{SEQUENCES}\n{CONVERT}
          CREATE OR REPLACE FUNCTION highwater.keys(oid[]) RETURNS SETOF jsonb
          LANGUAGE sql STABLE SET search_path FROM CURRENT SET jit = off AS {keys};
-         {guard}
+         {BANDS}
+{guard}
          CALL highwater.restore_objects();
          GRANT EXECUTE ON ALL ROUTINES IN SCHEMA highwater TO PUBLIC;"
     )

@@ -1,6 +1,8 @@
 //! Installs what all sequences of a shard need: the routines, the link, the grants, the guard and
 //! the buffers.
 
+use crate::postgres::apply::bands;
+use crate::postgres::decide::bands::Bands;
 use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::comparison::StaleCap;
@@ -25,11 +27,12 @@ pub(super) async fn set_up_shards(
     linker: &Linker<'_>,
     options: &Options,
 ) -> Result<Vec<Finding>, Error> {
+    let bands = bands::decide(plan, options);
     let warnings = each(
         plan.shards.iter().zip(plan.surveys),
         async |(shard, survey)| {
             let work = async |transaction: Transaction<'_>| {
-                let warnings = set_up(transaction, plan, linker).await?;
+                let warnings = set_up(transaction, plan, linker, &bands).await?;
                 write_records(transaction, survey, plan, options).await?;
                 Ok(warnings)
             };
@@ -39,17 +42,23 @@ pub(super) async fn set_up_shards(
     Ok(Finding::merge(warnings.await?.concat()))
 }
 
+/// Returns whether a shard gets all routines, and not only those for native sequences.
+pub(super) fn gets_all_routines(plan: &Plan<'_>, shard: &Shard) -> bool {
+    // A shard that has the function keeps it up to date, although these keys do not need it.
+    let is_linked =
+        shard.setup.server.is_some() || shard.setup.has_routines && !shard.setup.has_stand_in;
+    plan.new_server.is_some() || is_linked
+}
+
 async fn set_up(
     transaction: Transaction<'_>,
     plan: &Plan<'_>,
     linker: &Linker<'_>,
+    bands: &Bands,
 ) -> Result<Vec<Finding>, Error> {
     let shard = transaction.shard();
     let sequences = &plan.comparison.sequences;
-    // A shard that has the function keeps it up to date, although these keys do not need it.
-    let is_linked =
-        shard.setup.server.is_some() || shard.setup.has_routines && !shard.setup.has_stand_in;
-    if plan.new_server.is_none() && !is_linked {
+    if !gets_all_routines(plan, shard) {
         transaction.execute(&sql::install_native()).await?;
         return Ok(Vec::new());
     }
@@ -59,6 +68,10 @@ async fn set_up(
             .await?;
     }
     transaction.execute(&sql::install()).await?;
+    // The sequences of this run may grant the ids of a band.
+    if *bands == Bands::Off {
+        transaction.execute(&bands::statement(None)).await?;
+    }
     let sizes = sequences.iter().map(|PlannedSequence { group, decision }| {
         (
             &group.name,

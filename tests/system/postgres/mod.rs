@@ -99,6 +99,14 @@ postgres_tests! {
     shards_recover_each_kind_of_sequence: "test_recovery.NewCluster",
     #[ignore = "extends the recovery under load: run scripts/test-release"]
     recovery_refuses_what_it_cannot_know: "test_recovery.Refusals",
+    buffer_that_has_seen_a_repeat_stops_until_the_recovery: "test_stopped_buffers.Repeats",
+    #[ignore = "tests false alarms: run scripts/test-release"]
+    harmless_events_stop_no_buffer: "test_stopped_buffers.HarmlessEvents",
+    new_keys_count_in_bands: "test_bands.Events",
+    commands_assign_and_remove_bands: "test_bands.Commands",
+    preview_reports_overlapping_ids: "test_bands.Preview",
+    #[ignore = "tests an application: run scripts/test-release"]
+    migration_tools_work_with_bands: "test_band_frameworks",
     check_finds_each_problem: "test_convert.Check",
     guard_and_stand_in_work_as_documented: "test_guard",
     #[ignore = "follows a page: run scripts/test-release"]

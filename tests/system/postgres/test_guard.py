@@ -142,6 +142,31 @@ class Guard(Databases):
             with self.subTest(statement):
                 self.assert_rejected(self.admin, statement)
 
+    def test_loss_in_a_descendant_is_rejected(self):
+        self.admin.execute("CREATE TABLE base (id integer); ALTER TABLE photos INHERIT base")
+
+        self.assert_rejected(self.admin, "ALTER TABLE base ALTER id DROP DEFAULT")
+
+    def test_statement_that_runs_another_one_is_checked_and_leaves_no_cursor(self):
+        self.app.execute("""CREATE FUNCTION migrate() RETURNS integer LANGUAGE plpgsql
+            AS 'BEGIN ALTER TABLE logs.events ALTER day DROP DEFAULT; CREATE TEMP TABLE work (); RETURN 1; END'""")
+        outer = "ALTER TABLE photos ADD views integer DEFAULT migrate()"
+
+        self.assert_rejected(self.app, f"{outer}, ALTER id DROP DEFAULT")
+
+        with self.app.transaction():
+            self.assert_rejected(self.app)
+            self.app.execute(outer)
+            self.assertEqual(value(self.app, "SELECT count(*) FROM pg_cursors"), 0)
+
+    def test_open_cursor_of_the_application_is_not_read(self):
+        with self.app.transaction():
+            self.app.execute("DECLARE own_cursor_with_a_long_name CURSOR FOR SELECT 1")
+            self.app.execute("ALTER TABLE photos ADD views integer")
+            self.assert_rejected(self.app)
+
+            self.assertEqual(value(self.app, "FETCH own_cursor_with_a_long_name"), 1)
+
     def test_hint_turns_the_guard_off_in_one_session(self):
         self.app.execute(self.assert_rejected(self.app).message_hint.split("first run ")[1])
 

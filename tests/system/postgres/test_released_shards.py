@@ -386,6 +386,16 @@ class ReleasedShards(IdCase):
         reserve = "SELECT reserve_seconds FROM highwater.reserves('events_id_seq')"
         self.assertEqual([shard.run(reserve) for shard in shards], [[300], [300]])
 
+    def test_new_table_has_distinct_ids_after_the_upgrade(self):
+        shards = self.clone_shards()
+        self.convert(*shards)
+
+        for shard in shards:
+            shard.run("CREATE SCHEMA tenant CREATE TABLE videos (id serial)", "postgres")
+
+        insert = "INSERT INTO tenant.videos DEFAULT VALUES RETURNING id"
+        self.assert_distinct([id for shard in shards for id in shard.run(insert, "postgres")])
+
     def test_detach_refuses_a_shard_and_frees_its_copy(self):
         copy = Database(self.server, self.originals[0].name)
         shard = self.clone_shard(self.originals[0])

@@ -181,6 +181,15 @@ class NodeTool(Tool):
         self.push(declared)
         self.assertEqual(self.insert(), "1\n")
 
+    def assert_new_table_counts_in_the_band(self, key, no_drift):
+        self.server.run("CREATE DATABASE other")
+        self.cluster.convert(self.server.address(), self.server.address(database="other"))
+
+        self.push(key)
+
+        self.assertEqual([(int(self.insert()),)], self.server.run("SELECT highwater.band() + 1"))
+        self.assertIn(no_drift, self.push(key))
+
 
 class Prisma(NodeTool):
     def push(self, key):
@@ -197,6 +206,9 @@ class Prisma(NodeTool):
         self.assert_needs_declaration(
             "id BigInt @id @default(autoincrement())", span(GUIDE, "id BigInt"), "executedSteps: 0"
         )
+
+    def test_new_table_counts_in_the_band(self):
+        self.assert_new_table_counts_in_the_band("id BigInt @id @default(autoincrement())", "executedSteps: 0")
 
 
 class Drizzle(NodeTool):
@@ -217,6 +229,9 @@ class Drizzle(NodeTool):
         self.assert_needs_declaration(
             old, span(GUIDE, "id: bigint"), "No changes detected", span(REFERENCE, 'type "bigserial"')
         )
+
+    def test_new_table_counts_in_the_band(self):
+        self.assert_new_table_counts_in_the_band(DRIZZLE_IDENTITY, "No changes detected")
 
     def generate(self, key):
         (self.app / "schema.js").write_text(DRIZZLE_SCHEMA.replace("KEY", key))
@@ -260,6 +275,9 @@ class TypeOrm(NodeTool):
     def test_identity_needs_the_declaration(self):
         old = '@PrimaryGeneratedColumn("identity", { type: "bigint" })'
         self.assert_needs_declaration(old, span(GUIDE, "@PrimaryColumn"), "changes: []")
+
+    def test_new_table_counts_in_the_band(self):
+        self.assert_new_table_counts_in_the_band('@PrimaryGeneratedColumn({ type: "bigint" })', "changes: []")
 
 
 # Release 0.7.0 documented this for activerecord-import.

@@ -97,19 +97,19 @@ class Postgres:
             return cursor.fetchall() if cursor.description else []
 
 
-def start_pgbouncer(case, server):
-    """Starts a pool of 2 connections in transaction mode for the role `app`, and returns its address."""
+def start_pgbouncer(case, server, database="postgres", mode="transaction", size=2):
+    """Starts a pool of connections for the role `app`, and returns its address."""
     directory = case.directory()
     launcher = unprivileged(directory)
     port = claim_port(case)
     (directory / "pgbouncer.ini").write_text(
-        f"[databases]\npostgres = host={server.host} user=app\n"
+        f"[databases]\n{database} = host={server.host} user=app\n"
         f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n"
-        "auth_type = any\npool_mode = transaction\ndefault_pool_size = 2\n"
+        f"auth_type = any\npool_mode = {mode}\ndefault_pool_size = {size}\n"
     )
     pgbouncer = subprocess.Popen([*launcher, "/usr/sbin/pgbouncer", "-q", "pgbouncer.ini"], cwd=directory)
     case.addCleanup(pgbouncer.wait)
     case.addCleanup(pgbouncer.terminate)
-    address = f"host=127.0.0.1 port={port} user=app dbname=postgres"
+    address = f"host=127.0.0.1 port={port} user=app dbname={database}"
     wait_until(lambda: subprocess.run([programs() / "pg_isready", "-q", "-d", address]).returncode == 0)
     return address

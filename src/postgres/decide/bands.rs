@@ -1,0 +1,136 @@
+//! Gives each shard a band, in which its new keys count until the next `convert`.
+//! clients/postgres/bands.sql moves their sequences there.
+//!
+//! Invariant: no shared sequence grants an id of a band. A new table can join an existing sequence,
+//! as in the schema of a new tenant, so the bands lie inside the default margin.
+//!
+//! The rules are those of "New tables" in docs/reference/shards.md.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use crate::postgres::decide::decision::PlannedSequence;
+use crate::postgres::decide::peers::Peers;
+use crate::postgres::state::database::ShardId;
+use crate::postgres::state::record::SharedSettings;
+use crate::postgres::state::survey::Survey;
+
+/// The ids that the bands divide. Lower ids are for the rows of a migration.
+const BAND_IDS: Range<u64> = 100_000..1_000_000;
+
+/// The bands that the listed shards should have.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Bands {
+    Off,
+    /// Each shard keeps its band, or the lack of one.
+    Kept,
+    /// The start of each shard's band.
+    Assigned(BTreeMap<ShardId, u64>),
+}
+
+impl Bands {
+    /// Decides for shards on which a new key would get a buffer.
+    pub(crate) fn decide(
+        surveys: &[Survey],
+        sequences: &[PlannedSequence<'_>],
+        peers: &Peers,
+    ) -> Self {
+        // The operator chooses the tables to convert, so a new one may have to keep its small ids.
+        if leaves_local_key(surveys, sequences) {
+            return Self::Off;
+        }
+        let planned = sequences.iter().map(|sequence| &sequence.decision);
+        let mut planned = planned.map(|it| (it.settings, Some(it.limits.first_id)));
+        if planned.any(|(settings, first_id)| reaches_bands(settings, first_id)) {
+            return Self::Off;
+        }
+        let records = surveys.iter().flat_map(|it| it.records.sequences.values());
+        let mut recorded = records.filter_map(|record| record.settings);
+        if recorded.any(|settings| reaches_bands(settings, None)) {
+            return Self::Off;
+        }
+        // A shard that is not listed keeps its band, which a new division could give to another.
+        if peers.missing().next().is_some() {
+            return Self::Kept;
+        }
+        // The database has no peer yet. If it joins other shards, any band could be theirs.
+        if surveys.len() == 1 {
+            return Self::Off;
+        }
+        let shards = surveys.iter().map(|survey| &survey.shard);
+        Self::Assigned(divide(shards.map(|it| (peers.id_of(it), it.id)).collect()))
+    }
+}
+
+/// Returns whether the run omits a key that it could convert.
+fn leaves_local_key(surveys: &[Survey], sequences: &[PlannedSequence<'_>]) -> bool {
+    let locals = sequences.iter().flat_map(|it| it.group.locals());
+    let selected: BTreeSet<_> = locals.map(|(part, local)| part.id_of(local)).collect();
+    surveys.iter().any(|survey| {
+        let mut oids = survey.counters().into_keys().map(|sequence| sequence.oid);
+        oids.any(|oid| {
+            !survey.ranges.contains_key(&oid) && !selected.contains(&(survey.shard.id, oid))
+        })
+    })
+}
+
+/// Returns whether a sequence has granted an id of the bands, or will from `first_id` on.
+fn reaches_bands(settings: SharedSettings, first_id: Option<u64>) -> bool {
+    if settings.max_value < BAND_IDS.start {
+        return false;
+    }
+    // The clock, and not the mark, decides its ids.
+    if settings.time.is_some() {
+        return false;
+    }
+    // A margin ends at the start, except that `convert` advances a prepared sequence from its default.
+    let has_small_margin = (2..BAND_IDS.end).contains(&settings.start);
+    has_small_margin || first_id.is_some_and(|id| id < BAND_IDS.end)
+}
+
+/// Returns the start of each band. The shards' recorded ids decide the order, so that the order of
+/// the command's arguments changes no band.
+fn divide<T: Ord>(shards: BTreeMap<String, T>) -> BTreeMap<T, u64> {
+    let size = BAND_IDS.count() / shards.len().max(1);
+    let starts = BAND_IDS.step_by(size.max(1));
+    shards.into_values().zip(starts).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bands_divide_the_margin_in_the_order_of_the_recorded_ids() {
+        let shards = [("c", 1), ("a", 2), ("b", 3)].map(|(id, shard)| (id.to_owned(), shard));
+
+        let starts = divide(shards.into());
+
+        assert_eq!(starts, [(2, 100_000), (3, 400_000), (1, 700_000)].into());
+    }
+
+    #[test]
+    fn only_a_sequence_with_ids_in_the_bands_turns_them_off() {
+        let bigint_max = u64::MAX / 2;
+        for (start, max_value, first_id, expected) in [
+            // The default margin, a smallint key, and a prepared sequence.
+            (1_000_002, bigint_max, 1_000_002, false),
+            (3_278, 32_767, 3_278, false),
+            (1, bigint_max, 1_000_002, false),
+            // A small margin in this run and in an earlier one.
+            (1, bigint_max, 1_002, true),
+            (1_002, bigint_max, 5_000_000, true),
+        ] {
+            let settings = SharedSettings {
+                start,
+                increment: 1,
+                max_value,
+                max_lease: 1,
+                cache: 0,
+                time: None,
+            };
+
+            assert_eq!(reaches_bands(settings, Some(first_id)), expected, "{start}");
+        }
+    }
+}
