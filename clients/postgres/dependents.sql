@@ -7,6 +7,7 @@ WITH own (classid, objid) AS MATERIALIZED (
 ), users (classid, objid) AS (
     SELECT d.classid, d.objid FROM own JOIN pg_depend d ON (d.refclassid, d.refobjid, d.deptype) = (own.classid, own.objid, 'n')
     WHERE (d.classid, d.objid) NOT IN (TABLE own) AND d.classid <> 'pg_event_trigger'::regclass
+        AND (d.classid, d.objid) NOT IN (SELECT tableoid, oid FROM pg_trigger WHERE tgname ~ '^highwater_band_')
     UNION
     -- PostgreSQL records no dependency on a name in a function's source.
     SELECT tableoid, oid FROM pg_proc

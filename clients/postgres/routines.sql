@@ -10,7 +10,7 @@ SELECT jsonb_build_object(
         -- A restore can change the parentheses and the layout of a parsed body.
         to_hex(hashtextextended(translate(pg_get_function_sqlbody(p.oid), E'() \n', '') COLLATE "C", 0))),
     'script_release', CASE WHEN proname = 'release' THEN substring(pg_get_function_sqlbody(p.oid) FROM '[0-9.]+') END,
-    'is_accepted', proname IN ('floors', 'is_shard', 'settings')
+    'is_accepted', proname IN ('band', 'floors', 'is_shard', 'settings')
         -- The owner may replace the function of release 0.6.0 with the inlined one.
         OR proname = 'next_id' AND pg_get_function_sqlbody(p.oid) ~ 'highwater\.planned_location\(' IS TRUE)
 FROM pg_proc p

@@ -11,6 +11,7 @@
 //! That precedes every switch, because a switched default would call the stand-in.
 
 mod journal;
+mod bands;
 mod native;
 mod restored_name;
 mod sequence;
@@ -102,9 +103,13 @@ pub(crate) async fn run(
     for conversion in conversions.iter().filter(|it| it.planned().needs_discard()) {
         conversion.discard().await?;
     }
+    for conversion in &lost {
+        conversion.resume().await?;
+    }
 
     let first_ids = Box::pin(convert_all(plan, &conversions, options, &report)).await?;
     setup::lift_caps(plan, options).await?;
+    bands::finish(plan, options).await?;
     for planned in &mut plan.preview.sequences {
         if let Some(&first_id) = first_ids.get(&planned.sequence) {
             planned.first_id = first_id.into();

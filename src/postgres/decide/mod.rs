@@ -4,11 +4,13 @@
 //! `group` collects the keys of a sequence, `reading` sums up their ids, and `decision` chooses the
 //! changes with the help of the other modules.
 
+pub(crate) mod bands;
 pub(crate) mod decision;
 pub(crate) mod group;
 pub(crate) mod margin;
 mod max_lease;
 pub(crate) mod naming;
+pub(crate) mod overlap;
 pub(crate) mod peers;
 mod prefix;
 pub(crate) mod range_size;

@@ -2,6 +2,7 @@
 
 pub(crate) mod comparison;
 mod coverage;
+mod overlaps;
 pub(crate) mod preview;
 
 use std::collections::BTreeMap;
@@ -119,6 +120,8 @@ impl<'a> Plan<'a> {
         let missing_link = new_server.clone().err();
         obstacles.extend(missing_link.map(|problem| offer_native(problem, surveys, options)));
         Error::unless_empty(obstacles)?;
+        let overlaps = overlaps::warnings(shards, sequences).await?;
+        preview.warnings.extend(overlaps);
         preview.warnings = Finding::merge(preview.warnings);
         Ok(Self {
             shards,
