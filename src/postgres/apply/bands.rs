@@ -39,6 +39,7 @@ pub(super) fn statement(start: Option<u64>) -> String {
 /// Assigns the bands and drops the unused triggers, after the last switch.
 pub(super) async fn finish(plan: &Plan<'_>, options: &Options) -> Result<(), Error> {
     let bands = decide(plan, options);
+    tracing::debug!(?bands, "decided the bands for new keys");
     let shards = plan.shards.iter();
     let shards = shards.filter(|shard| setup::gets_all_routines(plan, shard));
     each(shards, async |shard| {

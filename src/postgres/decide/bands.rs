@@ -1,8 +1,8 @@
 //! Gives each shard a band, in which its new keys count until the next `convert`.
 //! clients/postgres/bands.sql moves their sequences there.
 //!
-//! Invariant: no shared sequence grants an id of a band. A new table can join an existing sequence,
-//! as in the schema of a new tenant, so the bands lie inside the default margin.
+//! A new table can join an existing sequence, as in the schema of a new tenant. The bands therefore
+//! lie inside the default margin, whose ids no sequence grants, and are off with a smaller margin.
 //!
 //! The rules are those of "New tables" in docs/reference/shards.md.
 
@@ -39,14 +39,13 @@ impl Bands {
         if leaves_local_key(surveys, sequences) {
             return Self::Off;
         }
-        let planned = sequences.iter().map(|sequence| &sequence.decision);
-        let mut planned = planned.map(|it| (it.settings, Some(it.limits.first_id)));
-        if planned.any(|(settings, first_id)| reaches_bands(settings, first_id)) {
+        if sequences.iter().any(has_small_margin) {
             return Self::Off;
         }
+        // The run may omit a sequence, or its table may be dropped.
         let records = surveys.iter().flat_map(|it| it.records.sequences.values());
         let mut recorded = records.filter_map(|record| record.settings);
-        if recorded.any(|settings| reaches_bands(settings, None)) {
+        if recorded.any(|settings| is_small_margin(settings, None)) {
             return Self::Off;
         }
         // A shard that is not listed keeps its band, which a new division could give to another.
@@ -74,8 +73,18 @@ fn leaves_local_key(surveys: &[Survey], sequences: &[PlannedSequence<'_>]) -> bo
     })
 }
 
-/// Returns whether a sequence has granted an id of the bands, or will from `first_id` on.
-fn reaches_bands(settings: SharedSettings, first_id: Option<u64>) -> bool {
+fn has_small_margin(PlannedSequence { group, decision }: &PlannedSequence<'_>) -> bool {
+    let mut records = group.parts.iter().filter_map(|part| part.record);
+    // Otherwise the sequence has granted the ids from 1 on, and a band is no worse than those.
+    let has_margin = group.locals().next().is_some() || records.any(|it| !it.locals.is_empty());
+    is_small_margin(
+        decision.settings,
+        has_margin.then_some(decision.limits.first_id),
+    )
+}
+
+/// Returns whether the margin of a sequence leaves it ids of the bands, given its next id.
+fn is_small_margin(settings: SharedSettings, first_id: Option<u64>) -> bool {
     if settings.max_value < BAND_IDS.start {
         return false;
     }
@@ -84,8 +93,7 @@ fn reaches_bands(settings: SharedSettings, first_id: Option<u64>) -> bool {
         return false;
     }
     // A margin ends at the start, except that `convert` advances a prepared sequence from its default.
-    let has_small_margin = (2..BAND_IDS.end).contains(&settings.start);
-    has_small_margin || first_id.is_some_and(|id| id < BAND_IDS.end)
+    (2..BAND_IDS.end).contains(&settings.start) || first_id.is_some_and(|id| id < BAND_IDS.end)
 }
 
 /// Returns the start of each band. The shards' recorded ids decide the order, so that the order of
@@ -110,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_sequence_with_ids_in_the_bands_turns_them_off() {
+    fn only_a_margin_that_leaves_ids_of_the_bands_turns_them_off() {
         let bigint_max = u64::MAX / 2;
         for (start, max_value, first_id, expected) in [
             // The default margin, a smallint key, and a prepared sequence.
@@ -130,7 +138,11 @@ mod tests {
                 time: None,
             };
 
-            assert_eq!(reaches_bands(settings, Some(first_id)), expected, "{start}");
+            assert_eq!(
+                is_small_margin(settings, Some(first_id)),
+                expected,
+                "{start}"
+            );
         }
     }
 }

@@ -59,7 +59,7 @@ class Migrations(Shards):
         self.app = self.directory()
 
     def tearDown(self):
-        self.convert(*self.shards)
+        self.convert(*self.shards, "--prefix", f"{self.table}.")
         self.check(*self.shards)
         self.assertEqual([shard.value(TRIGGERS) for shard in self.shards], [0, 0])
 

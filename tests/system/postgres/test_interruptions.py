@@ -15,8 +15,8 @@ from tools import ROOT
 
 SOCKET = ".s.PGSQL.5432"
 SKEW = 5_000_000
-# Each of 2 shards commits its link, its buffer, its cap, its first range and its switch.
-COMMITS = 10
+# Each of 2 shards commits its link, its buffer, its cap, its first range, its switch and its band.
+COMMITS = 12
 NATIVE = ("--native",)
 RESERVE = ("--reserve", "15m")
 MAX_AGE = ("--max-age", "1s")

@@ -122,7 +122,8 @@ class Pages(Case):
             if warning:
                 self.assertIn(warning, printed.screen)
             else:
-                self.assertNotRegex(printed.screen, "(?i)warning")
+                # Both shards start with the same row.
+                self.assertNotRegex(printed.screen, "(?i)warning(?!: the stored ids of photos.id overlap)")
 
     def sql(self, statement, shards=SHARDS, user="app"):
         """Runs a statement on each shard, and returns the first column of all rows."""
