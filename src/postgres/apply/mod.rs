@@ -10,8 +10,8 @@
 //! A stand-in is one function for many sequences. All of those are prepared before it is replaced.
 //! That precedes every switch, because a switched default would call the stand-in.
 
-mod journal;
 mod bands;
+mod journal;
 mod native;
 mod restored_name;
 mod sequence;

@@ -102,6 +102,10 @@ impl Group<'_> {
         found: Option<&SequenceStatusBody>,
         cluster: &str,
     ) -> bool {
+        // The cluster has granted ids again, although its mark may have passed them since.
+        if reading.stopped_shard.is_some() {
+            return true;
+        }
         // A restore has skipped enough, or nothing was lost.
         if reading
             .leased
