@@ -4,9 +4,9 @@ import re
 import shutil
 
 import psycopg
+import test_recovery
 from buffers import Load
 from conversion import CHECK_FAILED, CONFLICT
-from nodes import cli
 from postgres import programs
 from psycopg import errors
 from shards import ListeningCluster, value
@@ -18,17 +18,8 @@ STOPPED = "accepts no range until the recovery has run"
 
 
 class Buffers(Recovery):
-    def back_up(self):
-        self.backup = self.directory() / "old.backup"
-        self.cluster.cli("backup", self.backup)
-
-    def restore(self, floor):
-        floors = [f"--floor={name}={floor}" for name in self.sequences()]
-        self.lose_disks()
-        (member,) = self.cluster.members
-        node = ["--data-dir", member.data, "--listen", member.api, "--peer-listen", member.peer]
-        cli("restore", self.backup, *node, *floors, "--old-cluster-is-stopped")
-        self.start_nodes()
+    back_up = test_recovery.RestoredCluster.back_up
+    restore = test_recovery.RestoredCluster.restore
 
     def exceed_reserve(self, shard="shard1"):
         """Inserts more rows than the shard has ids, and returns their ids."""
@@ -39,7 +30,6 @@ class Buffers(Recovery):
 class Repeats(Buffers):
     def lose_grants(self, save, lose):
         """Makes the cluster forget the latest ranges of both shards, and lets the first shard see that."""
-        self.sql("CREATE TABLE albums (id serial)")
         self.ids = self.convert()
         floor = self.cluster.mark(SEQUENCE)
         save()
@@ -71,8 +61,6 @@ class Repeats(Buffers):
         # `recover` runs the command of this section.
         self.assertEqual(re.search("see (.*)", message)[1], "docs/operate/shards.md#recovery")
         self.assertRaisesRegex(errors.SystemError, STOPPED, self.sql, "CALL highwater.fill_reserves()", FIRST)
-        self.sql("CALL highwater.discard('albums_id_seq')", FIRST, user="postgres")
-        self.sql("INSERT INTO albums DEFAULT VALUES", FIRST)
         self.assert_recovers()
 
     def test_stop_outlasts_a_discard_a_restart_and_a_dump(self):
@@ -91,7 +79,8 @@ class Repeats(Buffers):
         self.assert_stopped()
         self.assert_recovers()
 
-    def test_stop_alone_requires_a_recovery_of_all_shards(self):
+    def test_stop_alone_requires_a_recovery_of_all_shards_and_spares_other_keys(self):
+        self.sql("CREATE TABLE albums (id serial)")
         (member,) = self.cluster.members
         snapshot = self.directory() / "data"
 
@@ -108,6 +97,8 @@ class Repeats(Buffers):
         self.assertIn(f"the buffer of {SEQUENCE} has stopped", self.check(code=CHECK_FAILED))
         self.assertIn("is not listed", self.cluster.convert(self.shards[0], "--margin", 1_000_000, code=CONFLICT))
         self.assert_stopped()
+        self.sql("CALL highwater.discard('albums_id_seq')", FIRST, user="postgres")
+        self.sql("INSERT INTO albums DEFAULT VALUES", FIRST)
 
         self.cluster.convert(*self.shards, "--margin", 1_000_000)
 
