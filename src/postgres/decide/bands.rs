@@ -76,7 +76,8 @@ fn leaves_local_key(surveys: &[Survey], sequences: &[PlannedSequence<'_>]) -> bo
 fn has_small_margin(PlannedSequence { group, decision }: &PlannedSequence<'_>) -> bool {
     let mut records = group.parts.iter().filter_map(|part| part.record);
     // Otherwise the sequence has granted the ids from 1 on, and a band is no worse than those.
-    let has_margin = group.locals().next().is_some() || records.any(|it| !it.locals.is_empty());
+    let has_margin =
+        group.locals().next().is_some() || records.any(|it| it.locals.iter().next().is_some());
     is_small_margin(
         decision.settings,
         has_margin.then_some(decision.limits.first_id),
