@@ -77,8 +77,6 @@ fn with_tables(page: &str, tables: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::data::{Load, Part, Subject, WORKERS, Work};
-    use crate::report::figures::{number, rate};
 
     fn read_page(path: &str) -> String {
         read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)).unwrap()
@@ -112,33 +110,5 @@ mod tests {
         }
         let is_current = read_page("docs/benchmarks.svg") == plot(&run);
         assert!(is_current, "the plot {hint}");
-    }
-
-    #[test]
-    fn table_of_builds_matches_data() {
-        let run = read_data(Path::new("../docs/benchmarks.json")).unwrap();
-        let results = &run.parts[&Part::Releases];
-        let row = |name: &str, figure: fn(&Load) -> f64| {
-            let [pgo, dist] = [Subject::Highwater, Subject::Previous].map(|subject| {
-                let spread = results.spread(Work::plain(subject, WORKERS), figure);
-                spread.unwrap().written(number)
-            });
-            format!("| {name} | {pgo} | {dist} |")
-        };
-        let expected = [
-            row("Grants/s", rate),
-            row("Server CPU per grant, µs", |load| load.server_cpu_us),
-        ];
-
-        let page = read_page("docs/reference/benchmarks.md");
-        let (_, rest) = page.split_once("\n### Builds\n").unwrap();
-        let (section, _) = rest.split_once("\n### ").unwrap();
-        let table = section.lines().filter(|line| line.starts_with('|'));
-        // Another test checks the ratios in the last column.
-        let rows = table
-            .skip(2)
-            .map(|line| line.trim_end_matches(" |").trim_end_matches(|c| c != '|'));
-
-        assert_eq!(Vec::from_iter(rows), expected);
     }
 }

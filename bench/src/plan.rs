@@ -115,13 +115,7 @@ impl ValueEnum for Part {
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
-        let value = PossibleValue::new(self.name());
-        // Scripts written for release 0.6.0 use these names.
-        Some(match self {
-            Self::Load => value.alias("protocols"),
-            Self::Releases => value.alias("configurations"),
-            _ => value,
-        })
+        Some(PossibleValue::new(self.name()))
     }
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn tables(run: &Run) -> String {
 }
 
 /// Returns the comparison with the previous release, or an empty string if it was not measured. A
-/// run prints it to reveal a regression, and the page's generated part omits it.
+/// run prints it to reveal a regression, and the page omits it.
 pub(crate) fn previous_release(run: &Run) -> String {
     let results = run.parts.get(&Part::Releases);
     let section = results.map(ratios::releases).unwrap_or_default();
