@@ -8,10 +8,10 @@
 source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 exec </dev/null # No step may wait for input.
 
-# The revision of each release, oldest first.
-RELEASES=(f39c521 2b3fa1f 8e6bb1a 6b61aee 272846a 78d4495 eb5e174 bf41103 bfe76f4 a36668b 1863586)
+# The revisions of the releases that support a rolling upgrade to this one, oldest first.
+ROLLING_RELEASES=(a36668b 1863586)
 # shellcheck disable=SC2034 # Other scripts use it.
-LATEST_RELEASE=${RELEASES[-1]}
+LATEST_RELEASE=${ROLLING_RELEASES[-1]}
 
 STEP="starting"
 PASSED=()

@@ -75,7 +75,7 @@ class Highwater:
     @contextlib.contextmanager
     def spawn(self, command: str, log: str, **env: str) -> Iterator[subprocess.Popen[bytes]]:
         """Starts a command with its output in the file `log`, and kills it on leaving the context."""
-        # The clusters are throwaway ones. Release 0.1.0 would reject the flag, but ignores the variable.
+        # The clusters are throwaway ones.
         env = {"HIGHWATER_REQUIRE_INIT": "false"} | env
         with open(self.directory / log, "w") as output:
             process = subprocess.Popen(
