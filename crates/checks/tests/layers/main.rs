@@ -77,7 +77,7 @@ error         | store::error store::failure          | below bytes
 disk          | store::disk                          | below bytes error
 io_hook       | store::io_hook store::io_timer       | below
 db            | store::db                            | below bytes error disk io_hook
-snapshot_file | store::snapshot::current store::snapshot::file store::snapshot::format store::snapshot::header store::snapshot::legacy | below bytes error disk
+snapshot_file | store::snapshot::current store::snapshot::file store::snapshot::format store::snapshot::header | below bytes error disk
 watch         | store::directory_watch               | below error disk snapshot_file
 log           | store::log                           | below bytes error disk io_hook db snapshot_file
 health        | store::health store::probe           | below error disk io_hook db log

@@ -32,8 +32,6 @@ use crate::types::{ClusterId, Incarnation, LogId, NodeId, Vote};
 
 /// The last byte is the format version.
 const MAGIC: &[u8] = b"HWslot\0\x02";
-/// Version 1, which has the same slots but no journal.
-const MAGIC_1: &[u8] = b"HWslot\0\x01";
 /// One page on every disk and file system in common use.
 const SLOT_BYTES: usize = 4096;
 const SLOT_BODY_BYTES: usize = SLOT_BYTES - MAGIC.len() - 4;
@@ -147,13 +145,6 @@ impl Superblock {
         io_hook: IoHook,
     ) -> Result<Self, StoreError> {
         let opened = || {
-            if fs::metadata(path)?.len() == SLOTS_BYTES as u64 {
-                // Upgrade a version 1 file by replacing it atomically. A crash while extending it
-                // in place could leave an invalid length, which counts as corruption.
-                let mut bytes = fs::read(path)?;
-                bytes.resize(FILE_BYTES, 0);
-                durable_file::replace(path, &bytes)?;
-            }
             let file = File::options().write(true).open(path)?;
             // Evict the file from the page cache. The kernel caches a file that was read or written
             // whole in large folios, and then walks every page of a folio for each small group
@@ -257,14 +248,11 @@ pub(crate) fn read(path: &Path) -> Result<SuperblockContents, StoreError> {
     let corrupt = || StoreError::SuperblockCorrupt {
         path: path.to_path_buf(),
     };
-    if ![SLOTS_BYTES, FILE_BYTES].contains(&bytes.len()) {
+    if bytes.len() != FILE_BYTES {
         return Err(corrupt());
     }
     let (slots, journal) = bytes.split_at(SLOTS_BYTES);
-    let (newest, version) = newest(path, slots)?;
-    if journal.is_empty() && version == MAGIC {
-        return Err(corrupt());
-    }
+    let newest = newest(path, slots)?;
     let Groups {
         slot,
         hard_state,
@@ -295,8 +283,8 @@ pub(crate) fn read(path: &Path) -> Result<SuperblockContents, StoreError> {
     })
 }
 
-/// Returns the newest intact slot and its magic.
-fn newest(path: &Path, slots: &[u8]) -> Result<(SlotFormat, &'static [u8]), StoreError> {
+/// Returns the newest intact slot.
+fn newest(path: &Path, slots: &[u8]) -> Result<SlotFormat, StoreError> {
     let (first, second) = slots.split_at(SLOT_BYTES);
     if [first, second]
         .iter()
@@ -307,16 +295,15 @@ fn newest(path: &Path, slots: &[u8]) -> Result<(SlotFormat, &'static [u8]), Stor
         });
     }
     let both = [first, second].into_iter();
-    both.flat_map(|slot| [MAGIC, MAGIC_1].map(|magic| Some((decode(magic, slot)?, magic))))
-        .flatten()
-        .max_by_key(|(slot, _)| slot.counter)
+    both.filter_map(decode)
+        .max_by_key(|slot| slot.counter)
         .ok_or_else(|| StoreError::SuperblockCorrupt {
             path: path.to_path_buf(),
         })
 }
 
-fn decode(magic: &[u8], slot: &[u8]) -> Option<SlotFormat> {
-    let body = frame::open(magic, slot).ok()?;
+fn decode(slot: &[u8]) -> Option<SlotFormat> {
+    let body = frame::open(MAGIC, slot).ok()?;
     let (length, rest) = body.split_first_chunk::<2>()?;
     let value = rest.get(..usize::from(u16::from_le_bytes(*length)))?;
     codec::decode::<SlotFormat, SLOT_BODY_BYTES>(value).ok()

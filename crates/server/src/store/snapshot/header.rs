@@ -1,5 +1,5 @@
 //! The snapshot header: the last log id, the membership, the nodes, and the number of items in each
-//! section. Versions 4 to 7 are written and read here, and `legacy` reads the older ones.
+//! section. Versions 4 to 7 are written and read here. No release wrote an earlier one.
 //!
 //! The feature level is the header's first field and must stay there in all future versions. A
 //! binary that does not support a version can then still report the level that it would need.
@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use super::error::SnapshotError;
 use super::format::{read_required, write_piece};
-use super::legacy;
 use crate::formats::{LogIdFormat, StoredMembershipFormat};
 use crate::table::{FeatureLevel, KnownNode, NodeInfo, Table, TableHeader};
 use crate::types::{Membership, SnapshotMeta};
@@ -58,7 +57,7 @@ struct HeaderWithoutTokens {
     rest: HeaderWithoutLevel,
 }
 
-/// The fields that follow the feature level. In version 3 they are the whole header.
+/// The fields that follow the feature level.
 #[derive(Serialize, Deserialize)]
 pub(super) struct HeaderWithoutLevel {
     pub(super) last_log_id: Option<LogIdFormat>,
@@ -160,15 +159,12 @@ impl HeaderFormat {
     }
 }
 
-/// Reads the feature level of a snapshot in any format version, including newer ones.
+/// Reads the feature level of a snapshot in any supported or newer format version.
 pub(super) fn read_level(file: &mut impl Read) -> Result<FeatureLevel, SnapshotError> {
     let [kind @ .., first] = *MAGIC_WITHOUT_TOKENS;
     let [found_kind @ .., found] = read_magic(file)?;
-    if found_kind != kind {
+    if found_kind != kind || found < first {
         return Err(SnapshotError::Format);
-    }
-    if found < first {
-        return Ok(FeatureLevel::FIRST);
     }
     let mut bytes = [0; size_of::<u32>()];
     // Skip the header's length, then read its first field.
@@ -191,12 +187,7 @@ pub(super) fn read(file: &mut impl Read) -> Result<HeaderFormat, SnapshotError> 
         MAGIC_WITHOUT_TOKENS => {
             read_required::<HeaderWithoutTokens, HEADER_BYTES_MAX>(file)?.into()
         }
-        magic => HeaderFormat {
-            level: FeatureLevel::FIRST,
-            rest: legacy::read_header(magic, file)?,
-            tokens: TokensFormat::default(),
-            has_purges: false,
-        },
+        _ => return Err(SnapshotError::Format),
     };
     FeatureLevel::LATEST.check(header.level)?;
     if header.has_purges && header.level < FeatureLevel::PURGES {

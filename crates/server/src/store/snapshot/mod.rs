@@ -7,14 +7,13 @@
 //! A running node has the whole state in memory, so it replaces a damaged file with a new snapshot.
 //!
 //! `file` manages the snapshot files, and `receiver` accepts one from the leader. `format` and
-//! `header` define the bytes, and `legacy` reads versions 1 to 3.
+//! `header` define the bytes.
 
 pub(super) mod current;
 pub(super) mod error;
 pub(super) mod file;
 pub(super) mod format;
 pub(super) mod header;
-mod legacy;
 pub(super) mod receiver;
 
 use std::cmp::Ordering;

@@ -16,7 +16,6 @@ use crate::store::disk::identity::{self, StoreState};
 use crate::store::log::journal::JournalPosition;
 use crate::store::log::superblock::{self, HardState, Owner};
 use crate::store::snapshot::format::{self, State};
-use crate::store::snapshot::header::node_infos;
 use crate::store::{FormationRecord, Identity};
 use crate::table::testing::{at as at_entry, batch};
 use crate::table::{
@@ -40,14 +39,6 @@ fn assert_golden(bytes: &[u8], golden: &str) {
         golden,
         "the encoding differs from that of earlier versions"
     );
-}
-
-fn bytes_of(golden: &str) -> Vec<u8> {
-    let digits = golden.replace([' ', '\n'], "");
-    let starts = (0..digits.len()).step_by(2);
-    starts
-        .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap())
-        .collect()
 }
 
 /// Builds an id by decoding it, because the id types have no constructor for a chosen value.
@@ -231,44 +222,23 @@ async fn snapshot_format_is_stable() {
     let mut bytes = Vec::new();
     let digest = format::write(&state, &mut bytes).unwrap();
 
-    let golden = |begin: &str, nodes: &str, sessions: &str| {
-        format!(
-            "{begin}
-             01 0100000000000000 0100000000000000 0100000000000000
-             01 0100000000000000 0200000000000000 0000000000000000
-             {MEMBERSHIP}
-             0100000000000000 0200000000000000
-             {nodes}
-             0100000000000000 {sessions}
-             48000000
-             0100000000000000
-             0100000000000000 73
-             0100000000000000 0100000000000000 ffffffffffff1f00 0000000000000000 40420f00
-             01 0300000000000000 01 0100000000000000 00"
-        )
-    };
-    let nothing = "0000000000000000 0000000000000000";
-    let no_nodes = "0100000000000000 0000000000000000";
-    assert_golden(
-        &bytes,
-        &golden("4857736e61700004 bc000000 01000000", no_nodes, nothing),
+    let golden = format!(
+        "4857736e61700004 bc000000 01000000
+         01 0100000000000000 0100000000000000 0100000000000000
+         01 0100000000000000 0200000000000000 0000000000000000
+         {MEMBERSHIP}
+         0100000000000000 0200000000000000
+         0100000000000000 0000000000000000
+         0100000000000000 0000000000000000 0000000000000000
+         48000000
+         0100000000000000
+         0100000000000000 73
+         0100000000000000 0100000000000000 ffffffffffff1f00 0000000000000000 40420f00
+         01 0300000000000000 01 0100000000000000 00"
     );
+    assert_golden(&bytes, &golden);
     assert_eq!(digest.checksum, *blake3::hash(&bytes).as_bytes());
-    assert_eq!(format::read(&bytes[..]).unwrap(), (state.clone(), digest));
-    let without_level = bytes_of(&golden("4857736e61700003 b8000000", no_nodes, nothing));
-    let (read, _) = format::read(&without_level[..]).unwrap();
-    assert_eq!(read, state);
-    // Before node admission existed, only members had node ids.
-    let mut older = state;
-    older.table.set_members(node_infos(&membership()));
-    for (begin, sessions) in [
-        ("4857736e61700002 a8000000", nothing),
-        ("4857736e61700001 98000000", ""),
-    ] {
-        let bytes = bytes_of(&golden(begin, "", sessions));
-        let (read, _) = format::read(&bytes[..]).unwrap();
-        assert_eq!(read, older);
-    }
+    assert_eq!(format::read(&bytes[..]).unwrap(), (state, digest));
 }
 
 /// Asserts that a snapshot of `table` has the golden bytes and round-trips.

@@ -9,7 +9,6 @@ use openraft::storage::RaftLogStorage;
 use super::damage::flip;
 use super::fixture::*;
 use crate::store::StoreError;
-use crate::store::disk::frame;
 
 const SLOT_BYTES: usize = 4096;
 const HALF_BYTES: usize = 1024 * 1024;
@@ -123,25 +122,6 @@ async fn truncated_entries_are_not_replayed() {
         entries(&mut store).await,
         [grant(1, 0), grant(1, 1), grant(2, 2)]
     );
-}
-
-#[tokio::test]
-async fn version_1_superblock_is_upgraded_with_journal() {
-    let template = checkpointed_copy(five_groups().await.path()).await;
-    let path = template.path().join("superblock");
-    let bytes = fs::read(&path).unwrap();
-    let former = bytes[..2 * SLOT_BYTES].chunks(SLOT_BYTES);
-    let former: Vec<u8> = former
-        .flat_map(|slot| frame::seal(b"HWslot\0\x01", &slot[12..]))
-        .collect();
-    fs::write(&path, former).unwrap();
-
-    let mut store = open(template.path()).unwrap();
-    append(&mut store, [grant(1, 5)]).await;
-
-    let killed = copy_of(template.path());
-    assert_eq!(entries_in(killed.path()).await, 6);
-    assert_eq!(fs::read(&path).unwrap().len(), bytes.len());
 }
 
 #[tokio::test]
