@@ -350,15 +350,13 @@ impl HistoryCheck {
     /// Returns an index at or above every entry that was committed before this call.
     async fn read_index(&self) -> Option<u64> {
         let leader = self.handle.leader();
-        // A deposed leader of release 0.1.0 can confirm a stale index.
-        let is_trusted = match &leader {
-            Leader::Remote(id, member) => {
-                let link = self.handle.peers().link(*id, member);
-                link.is_some_and(|link| link.compares_histories())
-            }
-            Leader::Local(_) | Leader::Unknown => true,
-        };
-        if !is_trusted || !self.handle.has_leader_contact() {
+        // The link to the leader may be waiting for this comparison.
+        if let Leader::Remote(id, _) = &leader
+            && !self.handle.peers().reachable().contains(id)
+        {
+            return None;
+        }
+        if !self.handle.has_leader_contact() {
             return None;
         }
         let deadline = Instant::now() + LEADER_WAIT;

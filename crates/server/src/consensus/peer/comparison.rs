@@ -1,7 +1,6 @@
 //! The exchange in which two nodes compare their committed histories, before they connect.
 //!
-//! `consensus::history` decides the result. Releases 0.1.0 and 0.2.0 cannot decode the request and
-//! close the connection, so the dialer connects to them without a comparison.
+//! `consensus::history` decides the result. A dial fails if its comparison gets no reply.
 
 use std::time::Duration;
 

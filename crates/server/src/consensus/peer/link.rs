@@ -39,10 +39,6 @@ use crate::types::{Address, NodeId};
 /// connection, and only the refusal of the next one shows that it is gone.
 const FIRST_REDIAL: Duration = Duration::from_millis(1);
 
-/// The number of comparisons that a peer must close without a reply to be taken for an older
-/// release. The network can close one too.
-const COMPARISON_ATTEMPTS: u32 = 2;
-
 /// The number of consecutive failed path checks that point to the MTU. A congested link can delay one.
 const FAILED_PATH_CHECKS: u32 = 3;
 
@@ -138,17 +134,6 @@ impl State {
     }
 }
 
-/// The outcome of a comparison of histories that lets a link connect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ComparisonOutcome {
-    /// No comparison was requested.
-    NotRequested,
-    /// Nothing shows that the histories differ.
-    Consistent,
-    /// The peer closed every request without a reply, as an older release does.
-    Unanswered,
-}
-
 /// An error for a link that has no open connection.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("no connection: {reason}")]
@@ -235,11 +220,6 @@ impl Link {
     /// Returns whether the member has had its chance to report its history.
     pub(crate) fn was_dialed(&self) -> bool {
         self.target.occupant().was_dialed()
-    }
-
-    /// Returns whether the connection is open, to a release that compares histories.
-    pub(crate) fn compares_histories(&self) -> bool {
-        self.is_up() == Some(true) && self.target.occupant().compares_histories
     }
 
     /// Returns whether the connection is open, or `None` during the first attempt since startup or
@@ -391,11 +371,9 @@ impl Reconnector {
             return Err(conflict.into());
         }
         // One comparison per reconnection is enough, so the other links need none of their own.
-        let comparison = if self.is_for_calls() {
-            self.compare_histories().await?
-        } else {
-            ComparisonOutcome::NotRequested
-        };
+        if self.is_for_calls() {
+            self.compare_histories().await?;
+        }
         let socket = dial::connect(&self.peer_auth, &self.address, self.hello, self.limits).await?;
         let segment_bytes = socket.segment_bytes;
         let within = self.limits.handshake;
@@ -407,9 +385,6 @@ impl Reconnector {
             self.compare_if_new(boot_info.process).await?;
         }
         self.register(boot_info)?;
-        if comparison == ComparisonOutcome::Unanswered {
-            self.accept_as_older_release(boot_info.process)?;
-        }
         Ok((connection, segment_bytes))
     }
 
@@ -423,29 +398,13 @@ impl Reconnector {
         if self.comparer().is_none() {
             return Ok(());
         }
-        // An older release cannot compare, and must still receive appends during an upgrade.
-        if self.compare_histories().await? == ComparisonOutcome::Unanswered {
-            return Ok(());
-        }
+        self.compare_histories().await?;
         // The comparison has its own connection, which can reach another process at this address.
         if !self.is_compared(process) {
             let peer = self.hello.to.node;
             debug!(%peer, process, "redialing, because the comparison reached another process");
             return Err(PeerRefusal::Starting.into());
         }
-        Ok(())
-    }
-
-    /// Exempts a process that has replied to no comparison from further ones.
-    fn accept_as_older_release(&self, process: u64) -> Result<(), PeerRefusal> {
-        let peer = self.hello.to.node;
-        // This process has compared before, so it is not an older release.
-        if self.target.occupant().compares_histories {
-            debug!(%peer, process, "redialing, because the comparison got no reply");
-            return Err(PeerRefusal::Starting);
-        }
-        debug!(%peer, process, "peer seems to run a release that does not compare histories");
-        self.compared().insert(peer, process);
         Ok(())
     }
 
@@ -461,25 +420,17 @@ impl Reconnector {
         self.checks.comparer.get().and_then(Weak::upgrade)
     }
 
-    /// Compares histories with the peer. Fails if the two nodes must not connect.
-    async fn compare_histories(&self) -> Result<ComparisonOutcome, HandshakeError> {
+    /// Compares histories with the peer. Fails if the peer does not reply, or if the two nodes must
+    /// not connect.
+    async fn compare_histories(&self) -> Result<(), HandshakeError> {
         let Some(comparer) = self.comparer() else {
-            return Ok(ComparisonOutcome::NotRequested);
+            return Ok(());
         };
-        for _ in 0..COMPARISON_ATTEMPTS {
-            match comparer.compare_with(&self.address, self.hello).await {
-                Ok(boot_info) => {
-                    self.register(boot_info)?;
-                    self.target.occupant().compares_histories = true;
-                    self.compared()
-                        .insert(self.hello.to.node, boot_info.process);
-                    return Ok(ComparisonOutcome::Consistent);
-                }
-                Err(HandshakeError::Connection(_)) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(ComparisonOutcome::Unanswered)
+        let boot_info = comparer.compare_with(&self.address, self.hello).await?;
+        self.register(boot_info)?;
+        self.compared()
+            .insert(self.hello.to.node, boot_info.process);
+        Ok(())
     }
 
     /// Checks the process for a rollback, and records it as the one at the member's address.

@@ -175,8 +175,8 @@ impl<S: PeerService> PeerAcceptor<S> {
         let reply = match hello {
             Hello::Probe(probe) => self.reply_to_probe(&probe),
             Hello::Compare(hello, other) => match self.check_identity(&hello) {
-                // Reply even if the disk is slow. The dialer would take a closed connection for an
-                // older release, and connect without a comparison.
+                // Reply even if the disk is slow. The dialer would count a closed connection toward
+                // the vacancy of this node's address.
                 Ok(service) => {
                     let compared = service.compare(hello.from.node, connection.peer, other);
                     match timeout(self.limits.connect, compared).await {

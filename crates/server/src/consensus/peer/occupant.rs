@@ -34,8 +34,6 @@ const STARTUP_WAIT: Duration = Duration::from_secs(5);
 pub(super) struct Occupant {
     /// The process that last passed all checks at the address.
     process: Option<u64>,
-    /// Whether that process compares histories, which older releases do not.
-    pub(super) compares_histories: bool,
     /// The remote end of the open connection to that process.
     pub(super) connected_at: Option<SocketAddr>,
     /// The time since which every dial has found the member absent.
@@ -49,11 +47,7 @@ pub(super) struct Occupant {
 impl Occupant {
     /// Records the process that replied at the address.
     pub(super) fn record_process(&mut self, process: u64) {
-        if self.process != Some(process) {
-            self.process = Some(process);
-            // The new process may run another release.
-            self.compares_histories = false;
-        }
+        self.process = Some(process);
         self.absent_since = None;
         self.silent_since = None;
         self.dialed_at = Some(Instant::now());
@@ -152,7 +146,7 @@ impl Occupant {
             });
         }
         // The process may be the restarted member or a copy, so it waits until a dial finds it or
-        // the address is vacant. Every release retries after this refusal.
+        // the address is vacant. It retries after this refusal.
         Err(PeerRefusal::Starting)
     }
 }

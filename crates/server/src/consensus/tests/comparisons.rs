@@ -1,5 +1,7 @@
 //! Which links compare histories with a peer.
 
+use std::io;
+
 use futures::future::BoxFuture;
 
 use super::*;
@@ -9,7 +11,8 @@ use crate::consensus::peer::messages::{HistoryConflict, PeerHello};
 
 /// A comparer that finds no conflict with `process`, and counts its calls.
 struct Counter {
-    process: u64,
+    /// `None` if each comparison is closed without a reply.
+    process: Option<u64>,
     calls: AtomicUsize,
 }
 
@@ -24,17 +27,18 @@ impl Comparer for Counter {
         _: PeerHello,
     ) -> BoxFuture<'a, Result<BootInfo, HandshakeError>> {
         self.calls.fetch_add(1, Ordering::SeqCst);
-        let boot_info = BootInfo {
-            process: self.process,
+        let boot_info = self.process.map(|process| BootInfo {
+            process,
             ..BootInfo::default()
-        };
-        Box::pin(async move { Ok(boot_info) })
+        });
+        let closed = io::Error::from(io::ErrorKind::UnexpectedEof);
+        Box::pin(async move { boot_info.ok_or_else(|| closed.into()) })
     }
 }
 
 /// Opens a link for each purpose in turn, while comparisons reach `process`. Returns whether each
 /// link connected, and the number of comparisons until then.
-async fn open(process: u64, purposes: &[Purpose]) -> Vec<(bool, usize)> {
+async fn open(process: Option<u64>, purposes: &[Purpose]) -> Vec<(bool, usize)> {
     let node = Node::start().await;
     let caller = Caller::new();
     let calls = AtomicUsize::new(0);
@@ -58,7 +62,7 @@ async fn open(process: u64, purposes: &[Purpose]) -> Vec<(bool, usize)> {
 async fn append_link_compares_only_if_no_other_link_has() {
     let process = BootInfo::default().process;
     for first in [Purpose::Calls, Purpose::Append] {
-        let results = open(process, &[first, Purpose::Append]).await;
+        let results = open(Some(process), &[first, Purpose::Append]).await;
 
         assert_eq!(results, [(true, 1), (true, 1)], "{first:?}");
     }
@@ -68,7 +72,16 @@ async fn append_link_compares_only_if_no_other_link_has() {
 async fn append_link_rejects_a_process_that_the_comparison_did_not_reach() {
     let other = BootInfo::default().process + 1;
 
-    let results = open(other, &[Purpose::Append]).await;
+    let results = open(Some(other), &[Purpose::Append]).await;
 
     assert!(matches!(results[..], [(false, 1..)]), "{results:?}");
+}
+
+#[tokio::test]
+async fn link_does_not_connect_if_the_comparison_gets_no_reply() {
+    for purpose in [Purpose::Calls, Purpose::Append] {
+        let results = open(None, &[purpose]).await;
+
+        assert!(matches!(results[..], [(false, 1..)]), "{results:?}");
+    }
 }

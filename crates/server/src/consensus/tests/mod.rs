@@ -49,8 +49,8 @@ use super::peer::handshake::{self, HELLO_BYTES_MAX};
 use super::peer::link::{Destination, Link, PeerChecks};
 use super::peer::listener::Listener;
 use super::peer::messages::{
-    BootInfo, Call, ClusterView, Hello, HelloReply, LeaderTransferReply, LogStatus, NodeStatus,
-    Purpose, ReadIndexReply, Reply,
+    BootInfo, Call, ClusterView, CommitPoint, Comparison, Hello, HelloReply, LeaderTransferReply,
+    LogStatus, NodeStatus, Purpose, ReadIndexReply, Reply, Verdict,
 };
 use super::peer::pool::{LocalNode, Peers};
 use crate::config::{Exposure, Timing};
@@ -175,19 +175,27 @@ fn closed_port() -> ClaimedPort {
 }
 
 /// Accepts the first connection with this purpose and completes its handshake. Nothing serves it
-/// afterwards.
+/// afterwards. Each comparison of histories until then finds no conflict.
 async fn silent_peer(socket: &TcpListener, purpose: Purpose) -> Connection {
     loop {
         let (stream, _) = with_timeout(socket.accept()).await.unwrap();
         let mut connection = Connection::new(stream.try_into().unwrap(), HELLO_BYTES_MAX);
-        let Ok(Hello::Peer(hello)) = handshake::receive(&mut connection).await else {
-            // Close a history comparison, as an older release does.
-            continue;
-        };
-        if hello.purpose == purpose {
-            let welcome = HelloReply::Accepted(BootInfo::default());
-            handshake::reply(&mut connection, &welcome).await.unwrap();
-            return connection.admit();
+        match handshake::receive(&mut connection).await {
+            Ok(Hello::Compare(..)) => {
+                let reply = HelloReply::Compared(Comparison {
+                    boot_info: BootInfo::default(),
+                    commit_point: CommitPoint::default(),
+                    verdict: Verdict::Consistent,
+                });
+                // The dialer repeats a comparison that it has abandoned.
+                drop(handshake::reply(&mut connection, &reply).await);
+            }
+            Ok(Hello::Peer(hello)) if hello.purpose == purpose => {
+                let welcome = HelloReply::Accepted(BootInfo::default());
+                handshake::reply(&mut connection, &welcome).await.unwrap();
+                return connection.admit();
+            }
+            Ok(_) | Err(_) => {}
         }
     }
 }
