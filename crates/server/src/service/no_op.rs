@@ -67,8 +67,6 @@ impl Service {
         let names: Vec<SequenceName> = floors.iter().map(|(name, _)| (*name).clone()).collect();
         let positions = match self.consensus.cached.positions(&names, deadline).await {
             Ok(positions) => positions,
-            // The leader compares the floors with its windows when it proposes the command.
-            Err(PositionError::OlderLeader) => return Ok(false),
             Err(PositionError::DiskFull) => return Err(SubmitError::DiskFull.into()),
             Err(PositionError::Read(error)) => return Err(unsent_after(&error).into()),
         };

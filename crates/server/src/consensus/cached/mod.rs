@@ -35,7 +35,6 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
-use self::position::LeaderSupport;
 pub(crate) use self::position::PositionError;
 use self::sequence_windows::{ReservationResult, has_injected_bug};
 use self::windows::{TakeResult, Windows};
@@ -61,8 +60,6 @@ pub(crate) struct WindowCache {
     windows: Mutex<Windows>,
     /// Wakes the task that reserves windows.
     requested: Notify,
-    /// The latest result of `WindowCache::reports_positions`.
-    leader_support: Mutex<Option<LeaderSupport>>,
     /// The latest leadership of this node that every member is known to follow.
     known_to_all: Mutex<Option<Leadership>>,
 }
@@ -75,7 +72,6 @@ impl WindowCache {
             reads,
             windows: Mutex::new(windows),
             requested: Notify::new(),
-            leader_support: Mutex::default(),
             known_to_all: Mutex::default(),
         }
     }

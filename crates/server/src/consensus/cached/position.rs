@@ -7,7 +7,6 @@
 
 use futures::future::try_join_all;
 use highwater_common::sequence::SequenceName;
-use highwater_common::sync::IgnorePoison as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -16,27 +15,18 @@ use super::sequence_windows::ReservationResult;
 use super::windows::Windows;
 use super::{WindowCache, wait_for_result};
 use crate::consensus::handle::{Leader, left_ms};
-use crate::consensus::peer::messages::{Call, Capability, PositionsReply, Reply};
+use crate::consensus::peer::messages::{Call, PositionsReply, Reply};
 use crate::consensus::read::ReadError;
 use crate::table::Table;
-use crate::types::{Leadership, Member, NodeId};
+use crate::types::Leadership;
 
 /// The reason why positions are unknown. The query has granted and skipped nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PositionError {
-    /// The leader runs a release that cannot report positions.
-    OlderLeader,
     /// The disk is full, so the window of an unreachable earlier leader cannot be ended.
     DiskFull,
     /// No leader replied in time.
     Read(ReadError),
-}
-
-/// What the leader of one leadership supports. A leadership never outlasts its process.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct LeaderSupport {
-    leadership: Leadership,
-    reports_positions: bool,
 }
 
 /// The result of one attempt to find the position of a sequence.
@@ -63,12 +53,11 @@ impl WindowCache {
         let _permit = permit.map_err(PositionError::Read)?;
         let query = |leader| async move {
             match self.positions_from(&leader, names, deadline).await {
-                Ok(PositionsReply::Known(positions)) if positions.len() == names.len() => {
+                PositionsReply::Known(positions) if positions.len() == names.len() => {
                     Some(Ok(positions))
                 }
-                Ok(PositionsReply::Known(_) | PositionsReply::Unconfirmed) => None,
-                Ok(PositionsReply::DiskFull) => Some(Err(PositionError::DiskFull)),
-                Err(error) => Some(Err(error)),
+                PositionsReply::Known(_) | PositionsReply::Unconfirmed => None,
+                PositionsReply::DiskFull => Some(Err(PositionError::DiskFull)),
             }
         };
         let result = self.reads.query_leader(deadline, query).await;
@@ -80,50 +69,20 @@ impl WindowCache {
         leader: &Leader,
         names: &[SequenceName],
         deadline: Instant,
-    ) -> Result<PositionsReply, PositionError> {
+    ) -> PositionsReply {
         let (id, member) = match leader {
-            Leader::Local(_) => return Ok(self.positions_as_leader(names, deadline).await),
+            Leader::Local(_) => return self.positions_as_leader(names, deadline).await,
             Leader::Remote(id, member) => (*id, member),
-            Leader::Unknown => return Ok(PositionsReply::Unconfirmed),
+            Leader::Unknown => return PositionsReply::Unconfirmed,
         };
-        match self.reports_positions(id, member, deadline).await {
-            Some(true) => {}
-            Some(false) => return Err(PositionError::OlderLeader),
-            None => return Ok(PositionsReply::Unconfirmed),
-        }
         let call = Call::Positions {
             sequences: names.to_vec(),
             left_ms: left_ms(deadline),
         };
         match self.handle.call(id, member, call, deadline).await {
-            Ok(Reply::Positions(reply)) => Ok(reply),
-            Ok(_) | Err(_) => Ok(PositionsReply::Unconfirmed),
+            Ok(Reply::Positions(reply)) => reply,
+            Ok(_) | Err(_) => PositionsReply::Unconfirmed,
         }
-    }
-
-    /// Returns whether the leader `id` supports [`Call::Positions`], or `None` if it is unreachable
-    /// or has been replaced. Queries it once per leadership.
-    async fn reports_positions(
-        &self,
-        id: NodeId,
-        member: &Member,
-        deadline: Instant,
-    ) -> Option<bool> {
-        let leadership = *self.handle.vote().leader_id();
-        if leadership.node_id != id {
-            return None;
-        }
-        let known = *self.leader_support.lock().ignore_poison();
-        if let Some(known) = known.filter(|known| known.leadership == leadership) {
-            return Some(known.reports_positions);
-        }
-        let status = self.handle.status_of(id, member, deadline).await?;
-        let reports_positions = status.supports(Capability::Positions);
-        *self.leader_support.lock().ignore_poison() = Some(LeaderSupport {
-            leadership,
-            reports_positions,
-        });
-        Some(reports_positions)
     }
 
     /// Reports the positions if a quorum confirms that this node is the leader.
