@@ -6,7 +6,6 @@ use std::path::Path;
 use std::process::Command;
 
 use futures::{StreamExt as _, stream};
-use highwater::chaos::ClaimedPort;
 use highwater::client::{Client, DEADLINE_MAX};
 use serde_json::{Value, json};
 use tokio::io::copy_bidirectional;
@@ -318,38 +317,23 @@ async fn unusable_advertised_address_is_rejected() {
     }
 }
 
-// Release 0.1.0 joins with its listen addresses.
 #[tokio::test]
-async fn join_request_with_a_wildcard_records_a_usable_address() {
+async fn join_request_with_an_unusable_address_is_rejected() {
     let guard = tempfile::tempdir().unwrap();
     let data_dir = guard.path().join("data");
     let _node = Node::start(&guard.path().join("log"), serve_args(&data_dir));
-    let url = wait_until_ready(&data_dir).await;
-    let ports = ClaimedPort::claim(2).unwrap();
-    let api = ports[0].address().port();
-    let peer = ports[1].address().port();
-    let admit = async |peer: &str, headers: &[&str]| {
-        let api = format!("0.0.0.0:{api}");
-        let body = json!({"incarnation": "7".repeat(32), "api": api, "peer": peer, "feature_level_max": 5});
-        let url = format!("{url}/v1/cluster/members");
-        send("POST", &url, &body.to_string(), headers).await
-    };
+    let url = format!("{}/v1/cluster/members", wait_until_ready(&data_dir).await);
 
     for (address, problem) in UNUSABLE {
-        if !["a wildcard", "needs brackets"].contains(&problem) {
-            let response = admit(address, &[]).await;
+        for (api, peer) in [(address, "127.0.0.1:7"), ("127.0.0.1:7", address)] {
+            let body = json!({"incarnation": "7".repeat(32), "api": api, "peer": peer, "feature_level_max": 5});
+
+            let response = send("POST", &url, &body.to_string(), &[]).await;
+
             assert_eq!(response.status, 400, "{}", response.text);
             assert!(response.text.contains(problem), "{}", response.text);
         }
     }
-    let wildcard = format!("0:{peer}");
-    let proxied = admit(&wildcard, &["x-forwarded-for: 192.0.2.1"]).await;
-    assert_eq!(proxied.status, 400, "{}", proxied.text);
-    assert_eq!(admit(&wildcard, &[]).await.field("id"), "2");
-
-    let api = format!("127.0.0.1:{api}");
-    let peer = format!("127.0.0.1:{peer}");
-    wait_for_member(&url, 2, &api, &peer).await;
 }
 
 #[tokio::test]

@@ -199,19 +199,6 @@ impl MembershipManager {
         let recorded = membership.get_node(&node);
         let member = announced.or_recorded(recorded.unwrap_or(&announced));
         self.handle.peers().record_address(node, &member);
-        // Release 0.1.0 announces its listen addresses, and repeats that 5 times per second until
-        // it sees them in the membership. Reject repetitions here, without the leader's lock.
-        if member != announced && recorded == Some(&member) {
-            let reason = format!(
-                "node {node} announced {} and {}, which other machines cannot use; upgrade it, or \
-                 restart it with addresses that they can reach",
-                announced.api, announced.peer
-            );
-            if self.is_warning_due(&reason) {
-                tracing::warn!(error = reason, "keeping a member's recorded addresses");
-            }
-            return Err(MemberError::Unknown { reason });
-        }
         let change = MemberChange::Move { node, member };
         self.change_member(change, deadline).await
     }

@@ -232,7 +232,7 @@ impl ClusterState {
         if known.incarnation != member.incarnation {
             return refused(MemberRefusal::OtherIncarnation { node });
         }
-        // A node of release 0.1.0 forwards a wildcard unchecked.
+        // An unusable address must not enter the membership, whichever peer has sent it.
         let member = member.or_recorded(known);
         if member == *known {
             return Ok(Action::Nothing);

@@ -47,7 +47,7 @@ impl MembershipManager {
         let is_joint = membership.membership().get_joint_config().len() > 1;
         let mut admitted = self.handle.admitted_nodes();
         admitted.retain(|id, _| membership.get_node(id).is_none());
-        // A node of release 0.1.0 admits a wildcard unchecked.
+        // An admission that release 0.1.0 stored can have a wildcard.
         for member in admitted.values_mut() {
             *member = member.with_usable_addresses();
         }

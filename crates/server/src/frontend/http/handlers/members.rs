@@ -1,10 +1,7 @@
 //! `/v1/cluster/members`: lists members and requests membership changes.
 
-use std::net::SocketAddr;
-
 use axum::Json;
 use axum::extract::{FromRequestParts, Path, State};
-use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use highwater_common::wire::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, MemberChangedBody, MembersBody, ReplaceBody,
@@ -12,7 +9,6 @@ use highwater_common::wire::{
 
 use super::cluster::StatusOptions;
 use super::restore::FormationOptions;
-use crate::config::AddressFault;
 use crate::frontend::http::Api;
 use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{NoBody, Options, WriteRequest};
@@ -48,18 +44,10 @@ pub(crate) async fn list(
 
 /// Assigns an id to a joining node.
 pub(crate) async fn admit(
-    headers: HeaderMap,
     write: WriteRequest<FormationOptions, Object<AdmitBody>>,
 ) -> Result<Json<AdmittedBody>, ApiError> {
     write.reject_idempotency_key()?;
-    let AdmitBody { api, peer, .. } = &write.body.0;
-    if headers.contains_key("x-forwarded-for") && (is_wildcard(api) || is_wildcard(peer)) {
-        let reason = "a node that joins through a proxy cannot use a wildcard address";
-        return Err(ApiError::InvalidBody {
-            reason: reason.to_owned(),
-        });
-    }
-    let node = node_info(&write.body.0, write.context().peer)?;
+    let node = node_info(&write.body.0)?;
     let service = &write.service;
     let level_max = level_max(&write.body.0);
     let admitted = service.admit(write.context(), node, level_max).await?;
@@ -132,33 +120,18 @@ fn level_max(body: &AdmitBody) -> Result<FeatureLevel, ApiError> {
     })
 }
 
-fn is_wildcard(text: &str) -> bool {
-    let fault = text.parse().ok().as_ref().and_then(Address::fault);
-    matches!(fault, Some(AddressFault::Wildcard))
-}
-
-/// Validates an address of a joining node, whose request came from `sender` if that is known.
-fn member_address(text: &str, sender: Option<SocketAddr>) -> Result<String, ApiError> {
+/// Validates an address of a joining node.
+fn member_address(text: &str) -> Result<String, ApiError> {
     let invalid = |reason| ApiError::InvalidBody { reason };
     let parsed = text.parse::<Address>();
     let address = parsed.map_err(|error| invalid(error.to_string()))?;
-    let Some(fault) = address.fault() else {
-        return Ok(address.into());
-    };
-    // Release 0.1.0 sends its listen addresses as they were configured.
-    let corrected = match fault {
-        AddressFault::Wildcard => match sender {
-            Some(sender) => address.with_ip(sender.ip()).usable(),
-            None => Some(address.on_loopback()),
-        },
-        AddressFault::NoBrackets => address.usable(),
-        AddressFault::Url | AddressFault::Host | AddressFault::NoPort => None,
-    };
-    let corrected = corrected.map(String::from);
-    corrected.ok_or_else(|| invalid(format!("invalid address {text:?}: {fault}")))
+    match address.fault() {
+        Some(fault) => Err(invalid(format!("invalid address {text:?}: {fault}"))),
+        None => Ok(address.into()),
+    }
 }
 
-fn node_info(body: &AdmitBody, sender: Option<SocketAddr>) -> Result<NodeInfo, ApiError> {
+fn node_info(body: &AdmitBody) -> Result<NodeInfo, ApiError> {
     let incarnation: Incarnation =
         body.incarnation
             .parse()
@@ -167,7 +140,7 @@ fn node_info(body: &AdmitBody, sender: Option<SocketAddr>) -> Result<NodeInfo, A
             })?;
     Ok(NodeInfo {
         incarnation: incarnation.bits(),
-        api: member_address(&body.api, sender)?,
-        peer: member_address(&body.peer, sender)?,
+        api: member_address(&body.api)?,
+        peer: member_address(&body.peer)?,
     })
 }
