@@ -120,12 +120,12 @@ async fn new_feature_is_rejected_until_all_nodes_are_upgraded() {
     restart_with(&mut fixture, 3, older(), BEFORE_IMPORTS).await;
     let died = fixture.cluster.all_ready(WAIT_TIMEOUT).await.unwrap_err();
     eprintln!("{died}");
-    // The second wording is that of release 0.1.0.
-    let lines = ["but this node supports only", "and this node knows"]
-        .map(|text| format!("the cluster is at feature level {in_use}, {text} levels up to"));
+    let line = format!(
+        "the cluster is at feature level {in_use}, but this node supports only levels up to"
+    );
     let died = died.to_string();
     assert!(
-        lines.iter().any(|line| died.contains(line)) && died.contains("exit status: 1"),
+        died.contains(&line) && died.contains("exit status: 1"),
         "{died}"
     );
     fixture.cluster.start_by(program());

@@ -2,7 +2,6 @@
 
 use std::fs;
 
-use highwater_common::isolation::isolated_command;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -62,15 +61,6 @@ async fn assert_continues(fixture: &TestCluster, key: &str, mark: u8) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-release"]
 async fn upgraded_node_uses_the_same_sequence_for_a_row_or_fails() {
-    let version = isolated_command(older().path)
-        .arg("--version")
-        .output()
-        .unwrap()
-        .stdout;
-    // Release 0.1.0 has no MySQL listener.
-    if version.starts_with(b"highwater 0.1.") {
-        return;
-    }
     let mut fixture = TestCluster::with_program(older(), OPTIONS).await;
     import(&fixture, "Bare", 10).await;
     assert_eq!(increment(&fixture, 1, "Bare").await, Ok(11));
@@ -85,11 +75,8 @@ async fn upgraded_node_uses_the_same_sequence_for_a_row_or_fails() {
         error.contains("up to 15, which is ahead of t:bare"),
         "{error}"
     );
-    // Release 0.2.0 names a row only by its key.
-    if !version.starts_with(b"highwater 0.2.") {
-        import(&fixture, "t:bare", 15).await;
-        for (key, mark) in [("Bare", 15), ("new", 0), ("007", 0)] {
-            assert_continues(&fixture, key, mark).await;
-        }
+    import(&fixture, "t:bare", 15).await;
+    for (key, mark) in [("Bare", 15), ("new", 0), ("007", 0)] {
+        assert_continues(&fixture, key, mark).await;
     }
 }

@@ -4,7 +4,6 @@ use std::fs;
 
 use highwater::TokenSecret;
 use highwater::wire::CreateBody;
-use highwater_common::isolation::isolated_command;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
@@ -53,11 +52,6 @@ impl Caller<'_> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-release"]
 async fn upgraded_node_reads_the_position_under_a_leader_of_either_version() {
-    let version = isolated_command(older().path).arg("--version").output();
-    // Release 0.1.0 has no Redis listener.
-    if version.unwrap().stdout.starts_with(b"highwater 0.1.") {
-        return;
-    }
     let (mut fixture, admin) = start(with_stable_leader(older()), OPTIONS).await;
     let settings = CreateBody {
         cache: Some(500.into()),
@@ -85,16 +79,9 @@ async fn upgraded_node_reads_the_position_under_a_leader_of_either_version() {
         admin.transfer_leader(Some(leader)).await.unwrap();
         let granted = not_upgraded.number("INCR c").await;
 
-        let value = upgraded.number("GET c").await;
+        assert_eq!(upgraded.number("GET c").await, granted);
         assert_eq!(upgraded.call(&format!("SET c {granted}")).await, "+OK");
-        assert!(value <= reader.number("GET c").await);
-
-        // Under an older leader, only the read of a token that may lease skips an id.
-        let skipped_max = u64::from(leader != 1);
-        assert!(
-            (granted..=granted + skipped_max).contains(&value),
-            "{value}"
-        );
-        assert_eq!(not_upgraded.number("INCR c").await, value + 1);
+        assert_eq!(reader.number("GET c").await, granted);
+        assert_eq!(not_upgraded.number("INCR c").await, granted + 1);
     }
 }

@@ -206,7 +206,7 @@ async fn rolling_upgrade_and_rollback_keep_every_guarantee() {
     upgrade_and_roll_back(&[]).await;
 }
 
-/// Level 2 is the highest that release 0.1.0 supports.
+/// A cluster stays at its feature level until it uses a later feature.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: run scripts/test-release"]
 async fn rolling_upgrade_and_rollback_at_level_2_keep_every_guarantee() {
