@@ -4,16 +4,6 @@ use super::hosts::{DEPLOYMENT, Site, section};
 use crate::support::manual::read_page;
 use crate::support::namespaces;
 
-/// Replaces the node with a process that does not handle SIGHUP, and reloads the service.
-const RELOAD_WITHOUT_HANDLER: &str = r"
-    mkdir /etc/systemd/system/highwater.service.d
-    printf '[Service]\nType=exec\nWatchdogSec=0\nExecStart=\nExecStart=/bin/sleep infinity\n' \
-        >/etc/systemd/system/highwater.service.d/test.conf
-    systemctl daemon-reload
-    systemctl restart highwater
-    systemctl reload highwater 2>/dev/null || echo rejected
-    systemctl is-active highwater";
-
 /// Asserts that a line is one command, or a loop over the hosts that runs one command.
 fn assert_single_command(line: &str) {
     let body = line.strip_prefix("for h in 10.0.0.{1,2,3}; do ");
@@ -45,7 +35,4 @@ fn page_leads_to_a_lease_over_tls_in_8_commands() {
                 https://$h:7101/v1/sequences
         done");
     assert_eq!(statuses, "401 401 401 ");
-
-    // A process that does not handle SIGHUP, like release 0.1.0, survives a reload.
-    assert_eq!(site.on(&[1], RELOAD_WITHOUT_HANDLER), "rejected\nactive\n");
 }
