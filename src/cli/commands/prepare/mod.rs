@@ -17,14 +17,12 @@ use std::path::{Path, PathBuf};
 use highwater_common::platform::sync_parent;
 use highwater_common::secrets::TokenSecret;
 use serde_json::json;
-use time::OffsetDateTime;
 
 use super::cert;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Output, quote};
 use crate::cli::settings::TOML_BYTES_MAX;
 use crate::cli::{atomic_file, input};
-use archive::Archive;
 use host::Host;
 use members::Member;
 use node_file::Template;
@@ -182,15 +180,22 @@ impl Args {
                 ("tls.crt", PUBLIC, tls.certificate),
                 ("tls.key", PRIVATE, tls.key),
             ];
-            let mut archive = Archive::new(OffsetDateTime::now_utc().unix_timestamp());
-            archive.add_directory(&format!("{CONFIG_DIR}/"), 0o755);
-            for (name, mode, text) in shared.iter().chain(&own) {
-                archive.add_file(&format!("{CONFIG_DIR}/{name}"), *mode, text.as_bytes());
-            }
-            if let Some(package) = &plan.package {
-                archive.add_file(PACKAGE_PATH, PUBLIC, package);
-            }
-            let bytes = archive.finish();
+            let files = shared.iter().chain(&own);
+            let files = files.map(|(name, mode, text)| archive::File {
+                path: format!("{CONFIG_DIR}/{name}"),
+                mode: *mode,
+                content: text.as_bytes(),
+            });
+            let package = plan.package.as_ref().map(|content| archive::File {
+                path: PACKAGE_PATH.to_owned(),
+                mode: PUBLIC,
+                content,
+            });
+            let files: Vec<_> = files.chain(package).collect();
+            let bytes = archive::build(CONFIG_DIR, &files).map_err(|source| CliError::Write {
+                path: self.dir.join(format!("{host}.tar")),
+                source,
+            })?;
             // An archive under another spelling of the host must not keep an outdated node id.
             let spellings = existing.iter().filter(|it| *it == host).chain([host]);
             let names: BTreeSet<_> = spellings.map(|it| format!("{it}.tar")).collect();
