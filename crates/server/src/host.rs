@@ -175,8 +175,7 @@ const ETHERNET_IPV6_SEGMENT_BYTES: u16 = 1_440;
 /// Binds a listener whose connections use no jumbo frames, in either direction. A path that drops
 /// only those frames then blocks no connection, and its check needs only a standard frame.
 ///
-/// The node that dials sets no limit. It may reach a proxy or an older release, whose jumbo frames
-/// its check must cover.
+/// The node that dials sets no limit. It may reach a proxy, whose jumbo frames its check must cover.
 pub(crate) fn bind_without_jumbo_frames(at: SocketAddr) -> io::Result<std::net::TcpListener> {
     let listener = std::net::TcpListener::bind(at)?;
     let segment_bytes = match at {

@@ -242,7 +242,7 @@ impl Config {
     }
 
     /// Returns a warning for each address in the cluster file that other machines cannot use. Fails
-    /// if this node would listen on a URL. Release 0.1.0 runs with any other, so it is not an error.
+    /// if this node would listen on a URL. Existing clusters run with any other, so it is not an error.
     pub fn check_member_urls(&self) -> Result<Vec<String>, ConfigError> {
         let ClusterMode::Formation { members, .. } = &self.mode else {
             return Ok(Vec::new());

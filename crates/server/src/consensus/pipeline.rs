@@ -18,9 +18,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep_until};
 
-/// Maximum number of rounds in flight per task, on any link. An entry in flight counts as a
-/// follower's lag, and `--can-stop` of release 0.1.0 accepts a lag of 16. Further requests stay
-/// queued.
+/// Maximum number of rounds in flight per task, on any link. Further requests stay queued.
 /// Test: `slow_link_overlaps_a_limited_number_of_rounds_and_spreads_half_of_them`.
 const ROUNDS_IN_FLIGHT_MAX: u32 = 16;
 /// The shortest round trip at which a link counts as slow. A busy CPU can add a millisecond or two

@@ -25,8 +25,8 @@ const CONTEXT: &str = "highwater 2026 cluster secret between peers";
 /// The keys derived from a node's secrets.
 #[derive(Clone)]
 pub(super) struct Secrets {
-    /// The keys that this node proves. A byte order mark is part of the secret here, because peers
-    /// that run version 0.1.0 treat it so.
+    /// The keys that this node proves. A byte order mark is part of the secret here, as it is in
+    /// the proofs of release 0.10.
     keys: Vec<[u8; OUT_LEN]>,
     /// The keys that this node accepts: each secret with and without a byte order mark.
     accepted: Vec<[u8; OUT_LEN]>,
@@ -157,7 +157,7 @@ mod tests {
                 assert!(to.verify(Side::Dialer, b"session", &proof), "{text:?}");
             }
         }
-        // Version 0.1.0 derives this key from a file with a byte order mark.
+        // Release 0.10 derives this key from a file with a byte order mark.
         let marked = format!("\u{feff}{ONE}");
         let released = blake3::derive_key(CONTEXT, marked.as_bytes());
         assert_eq!(secrets(&[&marked]).keys, [released]);

@@ -1,8 +1,8 @@
 //! Limits on the names that non-admin tokens create.
 //!
-//! The state machine enforces the limits from feature level 3 on. Below that level it must behave
-//! like older versions, so this node checks the admin reserve before it proposes, and raises the
-//! level once the table is large.
+//! The state machine enforces the limits from feature level 3 on. Below that level it must not,
+//! because stored entries must give the same state. This node therefore checks the admin reserve
+//! before it proposes, and raises the level once the table is large.
 //!
 //! A small table leaves the level unchanged, so ordinary use does not rule out a downgrade.
 

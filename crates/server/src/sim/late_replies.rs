@@ -45,7 +45,7 @@ fn late_replies_leave_the_cluster_healthy_and_hide_no_dead_node() {
                 "{status:?}"
             );
             assert_eq!(status.cluster.tolerates_loss_of, Some(1));
-            // A decision still needs the replies, also that of an earlier release.
+            // A decision still needs the replies.
             assert!(
                 !Members::listed(&status.cluster.members)
                     .voters()

@@ -160,7 +160,7 @@ fn sequence_hash(name: &SequenceName, sequence: &Sequence) -> u128 {
     layout.optional(*high);
     layout.optional(*last_grant_index);
     layout.byte(u8::from(*retired));
-    // A counter keeps the hash that older versions compute.
+    // A counter's hash has no such field, because it must be the same at every feature level.
     if let Some(time) = time {
         layout.number(time.since_ms());
         layout.byte(time.shift());

@@ -182,7 +182,7 @@ impl QuorumWatch {
 /// a pause lets the followers that it still reaches vote for another node, and the heartbeats in
 /// between find a quorum that has returned.
 fn pauses_heartbeats(without_quorum: Duration, timing: Timing) -> bool {
-    // Longer than a follower of release 0.1.0 waits before it starts an election.
+    // Longer than a follower waits before it starts an election.
     let period = timing.election_max() * 3;
     without_quorum.as_millis() / period.as_millis().max(1) % 2 == 1
 }

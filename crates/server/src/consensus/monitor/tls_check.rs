@@ -1,7 +1,7 @@
 //! Tests whether the members' certificates still allow new peer connections.
 //!
 //! Open connections outlive a certificate, so a cluster can look healthy although no restarted node
-//! could rejoin. A new TLS handshake tests both sides, and works with peers of every release.
+//! could rejoin. A new TLS handshake tests both sides.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};

@@ -232,8 +232,7 @@ pub(crate) fn ping() -> Bytes {
     Bytes::copy_from_slice(&PING.to_le_bytes())
 }
 
-/// Returns a ping frame of about this size. Every release accepts it, and those before 0.9.0 reply
-/// without the padding.
+/// Returns a ping frame of about this size.
 pub(crate) fn padded_ping(bytes: usize) -> Bytes {
     let mut frame = ping().to_vec();
     frame.resize(bytes.clamp(frame.len(), PING_BYTES_MAX), 0);

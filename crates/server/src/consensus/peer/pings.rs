@@ -5,8 +5,7 @@
 //! first ping after each reply waits for that pause, and both ends add it to their silence timeout.
 //! A request ends the pause, so an unanswered request is detected no later.
 //!
-//! Releases before 0.10.0 take the request for an ordinary ping. They never accept, so they are
-//! pinged without a pause. The agreement ends with the connection, so a downgrade cannot miss it.
+//! The agreement ends with the connection.
 
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ pub(crate) const STANDBY_PAUSE: Duration = Duration::from_secs(5);
 /// The content of a ping that agrees on a pause. It follows the ping's id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum PauseMessage {
-    /// The reply to a request. It differs from the request, which release 0.9.0 echoes.
+    /// The reply to a request.
     Accepted,
     Request {
         millis: u16,

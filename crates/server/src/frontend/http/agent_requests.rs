@@ -1,7 +1,7 @@
 //! The HTTP server and the request parsers that the agent shares with a node.
 //!
 //! The agent keeps its own parser for the count, because a node's would reject requests that the
-//! agent of release 0.1.0 accepts.
+//! agent's callers send.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,5 @@
 //! The `bootstrap` file, which exists only while a data directory starts a new or restored cluster
 //! and for a short time afterwards.
-//!
-//! It is separate from the identity file so that release 0.1.0 can still open the directory.
 
 use std::fs;
 use std::io;
@@ -31,8 +29,7 @@ pub(crate) enum BootstrapState {
     Probation,
     /// An older cluster dialed this node during probation.
     Conflict(ForeignDial),
-    /// `highwater restore` created the cluster, which has not granted yet. Releases 0.2.0 and 0.3.0
-    /// read this and the next state as probation.
+    /// `highwater restore` created the cluster, which has not granted yet.
     Restored {
         /// The epoch of the most recent backup.
         backup_epoch: u64,

@@ -19,8 +19,8 @@
 //! before it proposes, so that all releases apply the log alike.
 //!
 //! A percentage would put a time-based sequence years ahead, so its estimate is a span of time
-//! ([`Sequence::margin`]). Applying the log still uses the percentage, as earlier releases do. The
-//! node therefore replaces or rejects each command for which the two differ.
+//! ([`Sequence::margin`]). Applying the log uses the percentage, because stored entries must give
+//! the same state. The node therefore replaces or rejects each command for which the two differ.
 //!
 //! These types are stored with a positional codec: changing the order or type of a field or variant
 //! changes the format.

@@ -120,8 +120,8 @@ impl Append {
             vote,
             prev_log_id,
             entries,
-            // A stale stream of release 0.1.0 can carry the commit index of a later leadership. This
-            // node would then apply entries that were overwritten, which would break determinism (I8).
+            // With the commit index of a later leadership, this node could apply entries that were
+            // overwritten, which would break determinism (I8).
             leader_commit: leader_commit.filter(|id| id.committed_leader_id() <= vote.leader_id()),
         })
     }

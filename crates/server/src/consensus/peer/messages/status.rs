@@ -80,8 +80,8 @@ pub(crate) struct ClusterView {
     pub(crate) term: u64,
     /// All members.
     pub(crate) members: BTreeMap<NodeId, MemberView>,
-    /// The faults between the members. They travel in a call of their own, because earlier releases
-    /// know this message without them.
+    /// The faults between the members. They travel in a call of their own, because the encoding
+    /// of this message must not change.
     #[serde(skip)]
     pub(crate) report: LeaderReport,
 }
@@ -111,8 +111,8 @@ pub(crate) struct MemberView {
 }
 
 impl MemberView {
-    /// Returns whether the member has not replied in time, but is in contact. Earlier releases take
-    /// it for unreachable, so they do not rely on it either.
+    /// Returns whether the member has not replied in time, but is in contact. The view marks it
+    /// as unreachable, so no decision relies on it.
     pub(crate) fn is_late(&self) -> bool {
         self.reachable == Some(false) && self.status.is_some()
     }

@@ -18,7 +18,7 @@ pub(crate) async fn show(
     headers: HeaderMap,
 ) -> Result<impl IntoResponse, ApiError> {
     let (caller, _) = api.access()?;
-    // A request without the header keeps the format of release 0.1.0.
+    // A caller that sends no such header relies on OpenMetrics.
     let wants_open_metrics = !headers.contains_key(ACCEPT)
         || accept::prefers(&headers, "application/openmetrics-text", "text/plain");
     let (format, kind) = if wants_open_metrics {

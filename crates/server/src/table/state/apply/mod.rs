@@ -487,8 +487,8 @@ impl<'table> EntryApplier<'table> {
         create: Option<&Settings>,
     ) -> Result<Outcome, Refusal> {
         self.table.tokens.check(token)?;
-        // Below this level, older versions apply the same command without counting, and all
-        // replicas must agree (determinism, I8).
+        // Entries below this level were applied without counting, and their replay must give the
+        // same state (determinism, I8).
         let is_counted = create.is_some() && self.table.header.level >= FeatureLevel::NEW_NAMES;
         let names = if is_counted {
             self.table.missing_names(parts)

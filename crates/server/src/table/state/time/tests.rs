@@ -347,7 +347,7 @@ fn pending_restore_adds_its_margin_only_to_a_position_ahead_of_the_clock() {
         created.push_restore_step(Some(&name()), step(Skip::Percent, None));
         let prepared = created.prepare_redo(create(settings(1, 1, 100), JS), NOW);
         assert_eq!(prepared.is_ok(), position == past);
-        // An earlier release may propose the command anyway.
+        // A stored log may contain the command anyway.
         run(&mut created, NOW, create(settings(1, 1, 100), JS)).unwrap();
         assert_eq!(created.get(&name()).unwrap().high, Some(expected));
     }
