@@ -30,11 +30,6 @@ impl RaftHandle {
         self.forms_quorum_with(connected)
     }
 
-    /// Returns whether the peers that this node reaches form a quorum without it.
-    pub(super) fn reaches_quorum_of_others(&self) -> bool {
-        self.is_quorum(&self.peers().linked())
-    }
-
     fn forms_quorum_with(&self, mut nodes: BTreeSet<NodeId>) -> bool {
         nodes.insert(self.node());
         self.is_quorum(&nodes)
@@ -80,8 +75,7 @@ impl RaftHandle {
         }
     }
 
-    /// Queries the report of a node that has `Capability::Connectivity`. Returns `None` if the call
-    /// fails.
+    /// Queries another node's report. Returns `None` if the call fails.
     pub(super) async fn connectivity_of(
         &self,
         id: NodeId,

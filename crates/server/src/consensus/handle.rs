@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use super::latency::LatencyTracker;
 use super::peer::latest_members::LatestMembers;
+use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::{Call, NodeStatus, Reply};
 use super::peer::pool::{CallError, Peers};
 use super::replication::ReplicationWatch;
@@ -64,6 +65,8 @@ pub(crate) struct RaftHandle {
     disconnected: Mutex<BTreeSet<NodeId>>,
     vote_seen: Mutex<VoteSeen>,
     reported_leader: Mutex<Option<ReportedLeader>>,
+    /// The nodes whose release was recently logged as too old.
+    logged_releases: Mutex<LogThrottle>,
 }
 
 /// The latest leader of which a peer has applied an entry.
@@ -115,6 +118,7 @@ impl RaftHandle {
                 since: Instant::now(),
             }),
             reported_leader: Mutex::default(),
+            logged_releases: Mutex::default(),
         }
     }
 
@@ -410,16 +414,34 @@ impl RaftHandle {
         self.peers.call(to, member, call, deadline).await
     }
 
-    /// Queries another node's status. Returns `None` if the call fails.
+    /// Queries another node's status. Returns `None` if the call fails, or if the node's release is
+    /// too old. Such a node counts as unavailable. This node keeps running, so that one forgotten
+    /// node cannot stop an upgraded cluster.
     pub(super) async fn status_of(
         &self,
         id: NodeId,
         member: &Member,
         deadline: Instant,
     ) -> Option<NodeStatus> {
-        match self.call(id, member, Call::Status, deadline).await {
-            Ok(Reply::Status(status)) => Some(status),
-            Ok(_) | Err(_) => None,
+        let Ok(Reply::Status(status)) = self.call(id, member, Call::Status, deadline).await else {
+            return None;
+        };
+        if status.is_too_old() {
+            self.log_old_release(id, &status.version);
+            return None;
+        }
+        Some(status)
+    }
+
+    fn log_old_release(&self, peer: NodeId, version: &str) {
+        let mut logged = self.logged_releases.lock().ignore_poison();
+        if logged.is_due(&peer.to_string(), Instant::now()) {
+            let error = format!(
+                "node {peer} runs {version}, and counts as unavailable because a rolling upgrade \
+                 needs 0.10 or later; stop all nodes to upgrade, or roll through 0.10.1; see \
+                 docs/operate/upgrade.md"
+            );
+            tracing::warn!(%peer, error, "peer runs an unsupported release");
         }
     }
 

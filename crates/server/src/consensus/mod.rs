@@ -93,9 +93,9 @@ pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;
 pub(crate) use peer::log_throttle::LogThrottle;
 pub(crate) use peer::messages::{
-    BootInfo, CachedLease, CachedReply, Call, Capability, ClusterView, DurablePosition,
-    ForwardReply, HistoryConflict, LeaderTransferRefusal, MemberChange, MemberChangeOutcome,
-    MemberRefusal, Reply, ValueUse,
+    BootInfo, CachedLease, CachedReply, Call, ClusterView, DurablePosition, ForwardReply,
+    HistoryConflict, LeaderTransferRefusal, MemberChange, MemberChangeOutcome, MemberRefusal,
+    Reply, ValueUse,
 };
 #[cfg(test)]
 pub(crate) use peer::messages::{CachedReplies, LevelRefusal};

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::LeaderTransfer;
 use crate::consensus::handle::Leader;
-use crate::consensus::peer::messages::{Call, Capability, Reply};
+use crate::consensus::peer::messages::{Call, Reply};
 use crate::types::{LogId, Member, NodeId};
 
 /// The interval between polls, and the timeout of each.
@@ -110,9 +110,6 @@ impl LeaderTransfer {
         self.check_available(id, status.disk).ok()?;
         // The voter lags by more than one poll. `None` is an empty log, which is below every id.
         if status.applied.map(LogId::from) < applied {
-            return None;
-        }
-        if !status.supports(Capability::LeaderPriority) {
             return None;
         }
         match self

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::LeaderTransfer;
 use super::transfer::TransferError;
-use crate::consensus::peer::messages::{Call, Capability, NodeStatus, Reply};
+use crate::consensus::peer::messages::{Call, Reply};
 use crate::store::DiskState;
 use crate::types::{LogId, Member, NodeId};
 
@@ -273,11 +273,11 @@ impl LeaderTransfer {
         if need == Need::Available {
             return Ok(());
         }
-        let is_connected = self.is_connected(id, member, &status, deadline);
+        let connectivity = self.handle.connectivity_of(id, member, deadline);
         let has_given_way =
-            async { need == Need::Fit && self.has_given_way(id, member, &status, deadline).await };
-        let (is_connected, has_given_way) = join(is_connected, has_given_way).await;
-        if !is_connected.ok_or(silent)? {
+            async { need == Need::Fit && self.has_given_way(id, member, deadline).await };
+        let (connectivity, has_given_way) = join(connectivity, has_given_way).await;
+        if !connectivity.ok_or(silent)?.is_connected_to_quorum {
             return Err(Obstacle::NotConnected);
         }
         if has_given_way {
@@ -286,35 +286,8 @@ impl LeaderTransfer {
         Ok(())
     }
 
-    /// Returns whether a voter is connected to a quorum, or `None` if it does not reply.
-    async fn is_connected(
-        &self,
-        id: NodeId,
-        member: &Member,
-        status: &NodeStatus,
-        deadline: Instant,
-    ) -> Option<bool> {
-        // An earlier release cannot report its connections. It can probably win, unless it needs
-        // the vote of this node, which too few voters reach.
-        if !status.supports(Capability::Connectivity) {
-            let handle = &self.handle;
-            return Some(handle.is_connected_to_quorum() || handle.reaches_quorum_of_others());
-        }
-        let connectivity = self.handle.connectivity_of(id, member, deadline).await?;
-        Some(connectivity.is_connected_to_quorum)
-    }
-
     /// Returns whether a voter reports that it has recently given way.
-    async fn has_given_way(
-        &self,
-        id: NodeId,
-        member: &Member,
-        status: &NodeStatus,
-        deadline: Instant,
-    ) -> bool {
-        if !status.supports(Capability::HasGivenWay) {
-            return false;
-        }
+    async fn has_given_way(&self, id: NodeId, member: &Member, deadline: Instant) -> bool {
         let reply = self.handle.call(id, member, Call::HasGivenWay, deadline);
         reply.await == Ok(Reply::HasGivenWay(true))
     }

@@ -129,8 +129,9 @@ impl Monitor {
             left_ms: left_ms(collect_by),
         };
         let report = async {
-            let status = self.handle.status_of(id, member, deadline).await?;
-            self.report_of(id, member, &status, deadline).await
+            // A leader whose release is too old has no status, and may not decode the next call.
+            self.handle.status_of(id, member, deadline).await?;
+            self.report_of(id, member, deadline).await
         };
         match join(self.handle.call(id, member, call, deadline), report).await {
             (Ok(Reply::Cluster(view)), Some(report)) => Some(ClusterView { report, ..view }),

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Monitor;
 use crate::consensus::handle::Leader;
-use crate::consensus::peer::messages::{Call, Capability, Reply};
+use crate::consensus::peer::messages::{Call, Reply};
 use crate::types::Leadership;
 
 /// How long a node queries a new leader for the time of its election. The time is then unknown.
@@ -58,10 +58,10 @@ impl Monitor {
             if let Leader::Remote(id, member) = self.handle.leader()
                 && let Some(status) = self.handle.status_of(id, &member, deadline).await
             {
-                if !status.supports(Capability::ElectionAge) {
+                let call = Call::ElectionAge { term };
+                if !status.can_decode(&call) {
                     return None;
                 }
-                let call = Call::ElectionAge { term };
                 let reply = self.handle.call(id, &member, call, deadline).await;
                 if let Ok(Reply::ElectionAge { age_ms: Some(ms) }) = reply {
                     return Some(Duration::from_millis(ms));

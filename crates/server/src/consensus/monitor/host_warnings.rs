@@ -8,7 +8,7 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
 use super::Monitor;
-use crate::consensus::peer::messages::{Call, Capability, ClusterView, Reply};
+use crate::consensus::peer::messages::{Call, ClusterView, Reply};
 use crate::telemetry::warnings::Warning;
 use crate::types::NodeId;
 
@@ -23,7 +23,7 @@ impl Monitor {
 
     /// Queries the warnings of the other members that replied to a poll.
     pub(super) async fn collect_warnings(&self, polled: &ClusterView, deadline: Instant) {
-        let replies = self.call_members(polled, Capability::Warnings, Call::Warnings, deadline);
+        let replies = self.call_members(polled, Call::Warnings, deadline);
         let warnings = replies.await.filter_map(|(id, reply)| match reply {
             Reply::Warnings(warnings) => Some((id, warnings)),
             _ => None,

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::Monitor;
 use crate::consensus::handle::Leader;
-use crate::consensus::peer::messages::{Capability, ClusterView};
+use crate::consensus::peer::messages::ClusterView;
 use crate::types::NodeId;
 
 /// The number of consecutive polls from which a failed connection is reported. Peers reconnect to a
@@ -68,9 +68,8 @@ impl Monitor {
             if *id == self.handle.node() {
                 return Some((*id, self.handle.connectivity()));
             }
-            if !view.status.as_ref()?.supports(Capability::Connectivity) {
-                return None;
-            }
+            // A member without a status has not replied, or its release is too old.
+            view.status.as_ref()?;
             let connectivity = self.handle.connectivity_of(*id, &view.member, deadline);
             Some((*id, connectivity.await?))
         });

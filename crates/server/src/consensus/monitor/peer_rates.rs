@@ -4,7 +4,7 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
 use super::Monitor;
-use crate::consensus::peer::messages::{Call, Capability, ClusterView, NodeStatus, Reply};
+use crate::consensus::peer::messages::{Call, ClusterView, NodeStatus, Reply};
 use crate::telemetry::metrics::RequestRates;
 use crate::types::NodeId;
 
@@ -21,7 +21,7 @@ impl Monitor {
 
     /// Queries the rates of the other members that replied to a poll, and extends the load history.
     pub(super) async fn collect_rates(&self, polled: &ClusterView, deadline: Instant) {
-        let replies = self.call_members(polled, Capability::Rates, Call::Rates, deadline);
+        let replies = self.call_members(polled, Call::Rates, deadline);
         let rates = replies.await.filter_map(|(id, reply)| match reply {
             Reply::Rates(rates) => Some((id, rates)),
             _ => None,

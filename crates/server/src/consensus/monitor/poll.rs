@@ -14,7 +14,7 @@ use super::Monitor;
 use super::divergence::DivergenceError;
 use super::member_list::MemberList;
 use crate::consensus::latency::Sample;
-use crate::consensus::peer::messages::{Call, Capability, ClusterView, Reply};
+use crate::consensus::peer::messages::{Call, ClusterView, Reply};
 use crate::types::NodeId;
 
 /// The interval between rounds, and the timeout of each. A node that replies later is skipped until
@@ -72,12 +72,11 @@ impl Monitor {
         (view, samples)
     }
 
-    /// Sends `call` to the other members that replied to a poll and have the `capability`. Returns
+    /// Sends `call` to the other members that replied to a poll and can decode it. Returns
     /// the replies that arrive before the deadline.
     pub(super) async fn call_members(
         &self,
         polled: &ClusterView,
-        capability: Capability,
         call: Call,
         deadline: Instant,
     ) -> impl Iterator<Item = (NodeId, Reply)> + use<> {
@@ -85,7 +84,7 @@ impl Monitor {
             if *id == self.handle.node() {
                 return None;
             }
-            if !view.status.as_ref()?.supports(capability) {
+            if !view.status.as_ref()?.can_decode(&call) {
                 return None;
             }
             let reply = self.handle.call(*id, &view.member, call.clone(), deadline);

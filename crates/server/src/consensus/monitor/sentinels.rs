@@ -13,12 +13,12 @@ use tokio::time::Instant;
 
 use super::Monitor;
 use crate::consensus::handle::Leader;
-use crate::consensus::peer::messages::{Call, Capability, Reply};
+use crate::consensus::peer::messages::{Call, Reply};
 use crate::types::{Member, NodeId, OtherSentinel, SentinelAddresses};
 
 /// How long the replies are used before the peers are queried again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a refresh waits for a peer, in addition to its two round trips. The node then uses the
+/// How long a refresh waits for a peer, in addition to its round trip. The node then uses the
 /// addresses that it last received.
 /// Test: `clients_leave_a_frozen_node`.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
@@ -85,11 +85,7 @@ impl Monitor {
         id: NodeId,
         member: &Member,
     ) -> Option<Option<SentinelAddresses>> {
-        let deadline = Instant::now() + REFRESH_TIMEOUT + 2 * self.handle.round_trip();
-        let status = self.handle.status_of(id, member, deadline).await?;
-        if !status.supports(Capability::Sentinel) {
-            return Some(None);
-        }
+        let deadline = Instant::now() + REFRESH_TIMEOUT + self.handle.round_trip();
         match self.handle.call(id, member, Call::Sentinel, deadline).await {
             Ok(Reply::Sentinel(addresses)) => Some(addresses),
             Ok(_) | Err(_) => None,

@@ -10,9 +10,7 @@ use tokio::time::Instant;
 
 use super::Monitor;
 use crate::consensus::handle::Leader;
-use crate::consensus::peer::messages::{
-    Call, Capability, ClusterView, LeaderReport, NodeStatus, Reply,
-};
+use crate::consensus::peer::messages::{Call, ClusterView, LeaderReport, Reply};
 use crate::consensus::replication::Commits;
 use crate::types::{LogId, Member, NodeId};
 
@@ -60,17 +58,13 @@ impl Monitor {
         }
     }
 
-    /// Queries the report of the leader that has this status. Returns `None` if the call fails.
+    /// Queries the report of the leader. Returns `None` if the call fails.
     pub(super) async fn report_of(
         &self,
         leader: NodeId,
         member: &Member,
-        status: &NodeStatus,
         deadline: Instant,
     ) -> Option<LeaderReport> {
-        if !status.supports(Capability::LeaderReport) {
-            return Some(LeaderReport::default());
-        }
         let reply = self
             .handle
             .call(leader, member, Call::LeaderReport, deadline);
@@ -95,7 +89,7 @@ impl Monitor {
             Leader::Local(_) => Some(self.leader_report()),
             Leader::Remote(id, member) => {
                 let report = match polled.members.get(&id).and_then(|it| it.status.as_ref()) {
-                    Some(status) => self.report_of(id, &member, status, deadline).await,
+                    Some(_) => self.report_of(id, &member, deadline).await,
                     None => None,
                 };
                 self.last_known().record_report(id, report.clone());

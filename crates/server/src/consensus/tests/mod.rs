@@ -13,10 +13,12 @@ mod fuzz;
 mod installs;
 mod levels;
 mod links;
+mod log;
 mod members;
 mod memory;
 mod outsiders;
 mod refusals;
+mod releases;
 mod snapshots;
 mod stored;
 mod transfer;
@@ -309,6 +311,7 @@ struct Recorder {
 }
 
 struct RecorderState {
+    version: Mutex<&'static str>,
     roster: Mutex<BTreeMap<NodeId, Incarnation>>,
     roster_lookups: AtomicUsize,
     votes: Mutex<Vec<VoteRequest<TypeConfig>>>,
@@ -330,6 +333,7 @@ struct RecorderState {
 impl RecorderState {
     fn new(forwards: mpsc::Sender<ForwardedBatch>, directory: &tempfile::TempDir) -> Self {
         Self {
+            version: Mutex::new("1.2.3"),
             roster: Mutex::new((1..=3).map(|n| (id(n), incarnation(n))).collect()),
             roster_lookups: AtomicUsize::new(0),
             votes: Mutex::default(),
@@ -458,7 +462,7 @@ impl PeerService for Recorder {
 
     fn status(&self) -> NodeStatus {
         NodeStatus {
-            version: "1.2.3".to_owned(),
+            version: (*self.shared.version.lock().unwrap()).to_owned(),
             applied: Some(LogIdFormat::from(log_id(1, 2, 3))),
             last_log_index: None,
             state_hash: StateHash::default(),

@@ -4,6 +4,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::log::Log;
 use super::*;
 use crate::consensus::peer::handshake::{self, HandshakeError};
 use crate::consensus::peer::listener::HANDSHAKES_MAX;
@@ -382,38 +383,14 @@ async fn connection_beyond_the_limit_is_rejected() {
     .await;
 }
 
-/// A buffer for this thread's log output at level warn and above.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl std::io::Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
 #[tokio::test]
 async fn rejection_is_logged_only_when_it_changes() {
-    // tracing disables a log statement for the process if a test without a subscriber runs it first.
-    if !highwater_common::isolation::enter_own_process() {
+    let Some(log) = Log::capture() else {
         return;
-    }
-    let log = Log::default();
-    let writer = log.clone();
-    let subscriber = tracing_subscriber::fmt()
-        .with_max_level(tracing::Level::WARN)
-        .with_ansi(false)
-        .with_writer(move || writer.clone())
-        .finish();
-    let _guard = tracing::subscriber::set_default(subscriber);
+    };
     let node = Node::start().await;
     let roster = || node.service.shared.roster.lock().unwrap();
-    let logged = || String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
+    let logged = || log.text();
     let attempts = async |count: usize| {
         let requested = || node.service.shared.roster_lookups.load(Ordering::Relaxed);
         let before = requested();

@@ -26,7 +26,7 @@ pub(crate) enum MemberChange {
         /// The new addresses, and the incarnation that identifies the node.
         member: Member,
     },
-    /// Makes a learner a voter if all voters are available. Requires `Capability::AutoPromote`.
+    /// Makes a learner a voter if all voters are available.
     AutoPromote { node: NodeId },
 }
 

@@ -5,10 +5,10 @@
 //! protocol version. Appends are a stream, not calls, and are defined in the `append` module.
 
 mod cached;
-mod capability;
 mod hello;
 mod leader;
 mod membership;
+mod release;
 mod status;
 
 use bytes::Bytes;
@@ -19,7 +19,6 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cached::{CachedLease, CachedReplies, CachedReply, PositionsReply, ValueUse};
-pub(crate) use self::capability::Capability;
 pub(crate) use self::hello::{
     BootInfo, CONNECTIONS_MAX, CommitPoint, Comparison, DurablePosition, Hello, HelloReply,
     HistoryConflict, NodeHistory, PeerHello, PeerIdentity, PeerRefusal, Probe, ProbeReply, Purpose,
@@ -110,30 +109,29 @@ pub(crate) enum Call {
     },
     /// Requests the latest leadership that the peer has seen or voted for.
     LatestLeadership,
-    /// Requests the peer's leader priority. Requires [`Capability::LeaderPriority`].
+    /// Requests the peer's leader priority.
     LeaderPriority,
-    /// Requests the peer's Redis and Sentinel addresses. Requires [`Capability::Sentinel`].
+    /// Requests the peer's Redis and Sentinel addresses.
     Sentinel,
     /// Requests the peer's wall clock. Sent only from [`FeatureLevel::TIME`] on.
     Clock,
-    /// Asks the leader for the positions of cached sequences. Requires [`Capability::Positions`].
+    /// Asks the leader for the positions of cached sequences.
     Positions {
         sequences: Vec<SequenceName>,
         /// Milliseconds until the caller's deadline.
         left_ms: u32,
     },
-    /// Requests the state of the peer's connections. Requires [`Capability::Connectivity`].
+    /// Requests the state of the peer's connections.
     Connectivity,
-    /// Requests the problems of the peer's host. Requires [`Capability::Warnings`].
+    /// Requests the problems of the peer's host.
     Warnings,
-    /// Requests the faults that the leader sees. Requires [`Capability::LeaderReport`].
+    /// Requests the faults that the leader sees.
     LeaderReport,
-    /// Asks whether the peer has recently given way as a leader that could not commit. Requires
-    /// [`Capability::HasGivenWay`].
+    /// Asks whether the peer has recently given way as a leader that could not commit.
     HasGivenWay,
-    /// Requests the peer's request rates. Requires [`Capability::Rates`].
+    /// Requests the peer's request rates. Requires release 0.11.
     Rates,
-    /// Asks a leader for the time since its election. Requires [`Capability::ElectionAge`].
+    /// Asks a leader for the time since its election. Requires release 0.11.
     ElectionAge {
         /// The term of that election.
         term: u64,

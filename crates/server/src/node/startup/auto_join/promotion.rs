@@ -15,8 +15,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::{
-    Capability, ClusterView, Consensus, LogThrottle, MemberChange, MemberError, MemberList,
-    MemberRefusal,
+    ClusterView, Consensus, LogThrottle, MemberChange, MemberError, MemberList, MemberRefusal,
 };
 use crate::node::startup::join::{Joiner, REQUEST_TIMEOUT, RETRY_INTERVAL};
 use crate::service::NotReady;
@@ -203,16 +202,10 @@ impl Promotion {
 }
 
 /// Returns the request that promotes `node`. The leader checks the voters again while it holds the
-/// membership lock, unless a voter runs an older release.
+/// membership lock.
 fn promotion(node: NodeId, view: &ClusterView) -> Result<MemberChange, Obstacle> {
     if let Some(voter) = MemberList::of(view).unavailable_voter() {
         return Err(Obstacle::VoterUnavailable { voter, node });
-    }
-    // Any voter may be the leader when the request arrives.
-    let voters = view.members.values().filter(|member| member.votes);
-    let mut statuses = voters.filter_map(|voter| voter.status.as_ref());
-    if statuses.any(|status| !status.supports(Capability::AutoPromote)) {
-        return Ok(MemberChange::Promote { node });
     }
     Ok(MemberChange::AutoPromote { node })
 }
