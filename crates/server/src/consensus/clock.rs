@@ -14,12 +14,12 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, sleep_until};
 
 use super::handle::RaftHandle;
-use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::{Call, Reply};
 use crate::host;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::table::Table;
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::types::NodeId;
 
 /// The interval between polls, and the timeout of each.

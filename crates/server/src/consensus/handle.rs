@@ -22,13 +22,13 @@ use tokio::time::Instant;
 
 use super::latency::LatencyTracker;
 use super::peer::latest_members::LatestMembers;
-use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::{Call, NodeStatus, Reply};
 use super::peer::pool::{CallError, Peers};
 use super::replication::ReplicationWatch;
 use crate::config::Timing;
 use crate::store::{Disk, DiskState, FormationRecord, StateMachine, TableReader};
 use crate::tasks::Tasks;
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::telemetry::metrics::Metrics;
 use crate::types::{Leadership, Member, NodeId, StoredMembership, TypeConfig, Vote};
 

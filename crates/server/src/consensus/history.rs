@@ -41,7 +41,6 @@ use super::peer::comparison::{self, Comparer};
 use super::peer::dial;
 use super::peer::handler::Snapshot;
 use super::peer::handshake::HandshakeError;
-use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::{
     BootInfo, CommitPoint, Comparison, HistoryConflict, NodeHistory, PeerHello, PeerRefusal,
     Purpose, ReadIndexReply, Verdict,
@@ -52,6 +51,7 @@ use crate::host;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::store::LogDigests;
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::types::{Address, LogId, NodeId, TypeConfig, Vote};
 
 /// How long a comparison waits for the leader's read index. It then does without, because the two

@@ -91,7 +91,6 @@ pub(crate) use monitor::stalls::Stall;
 pub(crate) use peer::foreign_dials::{ForeignDials, redial_time};
 pub(crate) use peer::handler::ForwardedBatch;
 pub(crate) use peer::listener::Listener;
-pub(crate) use peer::log_throttle::LogThrottle;
 pub(crate) use peer::messages::{
     BootInfo, CachedLease, CachedReply, Call, ClusterView, DurablePosition, ForwardReply,
     HistoryConflict, LeaderTransferRefusal, MemberChange, MemberChangeOutcome, MemberRefusal,

@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep};
 use super::sockets::Sockets;
 use super::{ServerError, supervisor};
 use crate::config::{Config, ConfigError, Protocol};
-use crate::consensus::LogThrottle;
 use crate::host;
 use crate::security::{NodeCredentials, SecurityError};
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::stall;
 

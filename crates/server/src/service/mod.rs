@@ -88,9 +88,10 @@ use self::ranking::Rankings;
 use self::spellings::FallbackLog;
 use crate::batcher;
 use crate::config::{AutoCreate, Protocol};
-use crate::consensus::{Consensus, LogThrottle};
+use crate::consensus::Consensus;
 use crate::store::RateTracker;
 use crate::telemetry::audit::GrantLog;
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::telemetry::metrics::Metrics;
 use crate::types::ClusterId;
 

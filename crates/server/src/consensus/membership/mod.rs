@@ -37,12 +37,12 @@ use super::leadership::LeaderTransfer;
 use super::leadership::transfer::TransferError;
 use super::monitor::Monitor;
 use super::monitor::member_list::MemberList;
-use super::peer::log_throttle::LogThrottle;
 use super::peer::messages::{
     Call, LeaderReply, MemberChange, MemberChangeOutcome, MemberRefusal, MemberReply,
     ReadIndexReply, Reply,
 };
 use super::read::Reads;
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::types::{LogId, Member, NodeId, StoredMembership};
 
 /// Maximum lag, in entries, at which a learner may be promoted. A quorum that depends on a lagging

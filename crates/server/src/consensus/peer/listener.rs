@@ -26,7 +26,6 @@ use super::foreign_dials::ForeignDials;
 use super::frame::{Connection, Limits};
 use super::handler::PeerService;
 use super::handshake::{self, HELLO_BYTES_MAX, HandshakeError};
-use super::log_throttle::LogThrottle;
 use super::messages::{
     CONNECTIONS_MAX, Hello, HelloReply, PeerHello, PeerRefusal, Probe, ProbeReply, Purpose,
 };
@@ -37,6 +36,7 @@ use crate::security::{HandshakeLimiter, PeerAuth, PeerAuthError};
 use crate::store::Identity;
 use crate::tasks::Tasks;
 use crate::telemetry::audit::{Audit, Event};
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::types::NodeId;
 
 /// Maximum number of unfinished handshakes. A new one evicts the oldest. A handshake also times out

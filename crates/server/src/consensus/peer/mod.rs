@@ -35,7 +35,6 @@ pub(super) mod handshake;
 pub(super) mod latest_members;
 pub(super) mod link;
 pub(super) mod listener;
-pub(super) mod log_throttle;
 pub(super) mod messages;
 pub(super) mod occupant;
 mod path_check;

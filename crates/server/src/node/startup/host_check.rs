@@ -16,10 +16,11 @@ use super::rules::{self, Host, OwnCluster, Stage};
 use super::survey::{Report, Survey};
 use super::{BootstrapError, absolute, store_state};
 use crate::config::ClusterMode;
-use crate::consensus::{self, Consensus, Gate, LogThrottle};
+use crate::consensus::{self, Consensus, Gate};
 use crate::node::prerequisites::access_file;
 use crate::node::{Node, ServerError};
 use crate::store::{BootstrapState, FormationRecord};
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::types::Address;
 
 /// The pause between checks of a node that lacks a connection to a member, or has no other member.

@@ -18,9 +18,10 @@ use super::JoinError;
 use super::auto_join::JoinProgress;
 use super::rules;
 use crate::config::{Config, JoinConfig};
-use crate::consensus::{Consensus, LogThrottle, MemberAddresses};
+use crate::consensus::{Consensus, MemberAddresses};
 use crate::store::FormationRecord;
 use crate::tasks::Tasks;
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::types::{Member, NodeId};
 
 /// The deadline for one request to the `--join` nodes. A failure is logged, and the request is

@@ -9,9 +9,10 @@ use tokio::time::{Instant, sleep};
 
 use super::join::{Joiner, REQUEST_TIMEOUT, RETRY_INTERVAL, client};
 use crate::config::{Config, ConfigError};
-use crate::consensus::{Call, Consensus, LogThrottle, MemberAddresses, Reply, left_ms};
+use crate::consensus::{Call, Consensus, MemberAddresses, Reply, left_ms};
 use crate::host;
 use crate::tasks::Tasks;
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::types::{Address, ClusterId, Member, NodeId};
 
 /// Returns the addresses to join with. Waits if a wildcard listener has no route to the cluster.

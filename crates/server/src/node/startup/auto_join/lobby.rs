@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::config::{Config, JoinConfig};
-use crate::consensus::{self, InitialMembers, LogThrottle};
+use crate::consensus::{self, InitialMembers};
 use crate::frontend::net::accept::Shutdown;
 use crate::host;
 use crate::node::listeners::ApiServer;
@@ -29,6 +29,7 @@ use crate::store::{BootstrapState, DataDir, StoreError};
 use crate::tasks::Tasks;
 use crate::telemetry::audit::{Audit, GrantLog};
 use crate::telemetry::events::Events;
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::telemetry::metrics::Metrics;
 use crate::types::NodeId;
 

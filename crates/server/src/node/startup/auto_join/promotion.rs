@@ -15,11 +15,12 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::consensus::{
-    ClusterView, Consensus, LogThrottle, MemberChange, MemberError, MemberList, MemberRefusal,
+    ClusterView, Consensus, MemberChange, MemberError, MemberList, MemberRefusal,
 };
 use crate::node::startup::join::{Joiner, REQUEST_TIMEOUT, RETRY_INTERVAL};
 use crate::service::NotReady;
 use crate::tasks::Tasks;
+use crate::telemetry::log_throttle::LogThrottle;
 use crate::types::{NodeId, StoredMembership};
 
 /// The pause between steps.
