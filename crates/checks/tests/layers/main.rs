@@ -53,6 +53,8 @@ below         | codec config cross_site formats host injected_bugs panic_guard s
 peer          | consensus::peer consensus::latency consensus::pipeline | below
 handle        | consensus::handle consensus::connectivity consensus::replication | below peer
 forward       | consensus::forward                          | below peer handle
+checks        | consensus::dns_check consensus::tls_check   | below peer handle
+sentinels     | consensus::sentinels                        | below peer handle
 retention     | consensus::retention consensus::raft_config | below peer handle
 bootstrap     | consensus::bootstrap                        | below peer handle
 read          | consensus::read                             | below peer handle
@@ -65,8 +67,8 @@ feature_level | consensus::feature_level                    | below peer handle 
 membership    | consensus::membership                       | below peer handle forward bootstrap read monitor leadership
 clock         | consensus::clock                            | below peer handle
 proposer      | consensus::proposer                         | below peer handle cached leadership clock consensus::Consensus
-inbound       | consensus::inbound                          | below peer handle election read history cached monitor leadership feature_level membership consensus::Consensus
-above         | consensus batcher service frontend node offline fuzzing | below peer handle forward retention bootstrap election read history cached monitor leadership feature_level membership clock proposer inbound
+inbound       | consensus::inbound                          | below peer handle election read history cached monitor sentinels leadership feature_level membership consensus::Consensus
+above         | consensus batcher service frontend node offline fuzzing | below peer handle forward checks sentinels retention bootstrap election read history cached monitor leadership feature_level membership clock proposer inbound
 ";
 
 /// The layers inside `store`, lowest first. `below` and `above` are the rest of the server crate.

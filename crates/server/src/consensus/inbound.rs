@@ -35,6 +35,7 @@ use super::peer::messages::{
     PeerIdentity, PeerRefusal, Purpose, ReadIndexReply, Reply,
 };
 use super::read::Reads;
+use super::sentinels::Sentinels;
 #[cfg(test)]
 use crate::injected_bugs::Bug;
 use crate::store::{FormationRecord, SnapshotInbox};
@@ -53,6 +54,7 @@ pub(crate) struct Inbound {
     cached: Arc<WindowCache>,
     transfer: Arc<LeaderTransfer>,
     monitor: Arc<Monitor>,
+    sentinels: Arc<Sentinels>,
     levels: Arc<LevelCheck>,
     membership: Arc<MembershipManager>,
     snapshots: SnapshotInbox,
@@ -76,6 +78,7 @@ impl Inbound {
             cached: consensus.cached,
             transfer: consensus.transfer,
             monitor: consensus.monitor,
+            sentinels: consensus.sentinels,
             levels: consensus.levels,
             membership: consensus.membership,
             snapshots,
@@ -324,7 +327,7 @@ impl PeerService for Inbound {
     }
 
     fn sentinel_addresses(&self) -> Option<SentinelAddresses> {
-        self.monitor.sentinel_addresses()
+        self.sentinels.own()
     }
 
     async fn latest_leadership(&self) -> Option<Leadership> {

@@ -16,6 +16,8 @@
 //! | `connectivity` | The directions in which this node is connected to its peers |
 //! | `replication` | The members that acknowledge entries, and whether the leader commits |
 //! | `forward`, `retention` | Admin calls that only the leader serves; the limits of the log |
+//! | `dns_check`, `tls_check` | The members' host names and certificates that would prevent a new connection |
+//! | `sentinels` | `Sentinels`: the members' Redis and Sentinel addresses |
 //! | `bootstrap/`, `raft_config` | The first start of a cluster; openraft's configuration |
 //! | `read/` | `Reads`: leadership confirmation and linearizable reads |
 //! | `clock` | `ClusterClock`: the time of a majority of the voters |
@@ -23,7 +25,7 @@
 //! | `election` | The election timer, and the rejection of needless candidates |
 //! | `cached/` | `WindowCache`: windows of cached sequences, granted from memory |
 //! | `leadership/` | `LeaderTransfer`: leadership transfer, and the faults that start one |
-//! | `monitor/` | `Monitor`: status, events and divergence detection |
+//! | `monitor/` | `Monitor`: the poll of the members, status, readiness, events and divergence |
 //! | `feature_level` | `LevelCheck`: whether all nodes support a feature level |
 //! | `membership/` | `MembershipManager`: membership changes |
 //! | `proposer`, `inbound` | Group commit at the leader; dispatch of requests from peers |
@@ -45,6 +47,7 @@ mod bootstrap;
 mod cached;
 mod clock;
 mod connectivity;
+mod dns_check;
 mod election;
 mod feature_level;
 mod forward;
@@ -63,9 +66,11 @@ mod raft_config;
 mod read;
 mod replication;
 mod retention;
+mod sentinels;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod tls_check;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -119,6 +124,8 @@ use self::raft_config::raft_config;
 use self::read::Reads;
 use self::read::limiter::ReadLimiter;
 use self::retention::SnapshotTrigger;
+use self::sentinels::Sentinels;
+use self::tls_check::TlsCheck;
 use crate::config::Timing;
 use crate::store::{Disk, LogSize, LogStore, StateMachine, TableReader};
 use crate::telemetry::metrics::Metrics;
@@ -135,6 +142,8 @@ pub(crate) struct Consensus {
     pub(crate) cached: Arc<WindowCache>,
     pub(crate) transfer: Arc<LeaderTransfer>,
     pub(crate) monitor: Arc<Monitor>,
+    pub(crate) sentinels: Arc<Sentinels>,
+    pub(crate) tls_check: Arc<TlsCheck>,
     pub(crate) levels: Arc<LevelCheck>,
     pub(crate) membership: Arc<MembershipManager>,
     snapshot_trigger: Arc<SnapshotTrigger>,
@@ -204,6 +213,8 @@ impl Consensus {
             levels: Arc::new(LevelCheck::new(shared(), Arc::clone(&reads), level_max)),
             snapshot_trigger: Arc::new(SnapshotTrigger::new(shared(), log_size, retention)),
             membership: Arc::new(membership),
+            sentinels: Arc::new(Sentinels::new(shared())),
+            tls_check: Arc::new(TlsCheck::new(shared())),
             handle,
             reads,
             history,

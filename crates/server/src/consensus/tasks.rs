@@ -54,10 +54,10 @@ impl Consensus {
         tasks.spawn(Arc::clone(&self.cached).exclude_deposed_leaders());
         let this = self.clone();
         tasks.spawn(async move { this.transfer.transfer_when_unreachable().await });
-        let monitor = Arc::clone(&self.monitor);
-        tasks.spawn(async move { monitor.warn_about_dns().await });
-        let monitor = Arc::clone(&self.monitor);
-        tasks.spawn(async move { monitor.check_tls_on_demand().await });
+        let handle = Arc::clone(&self.handle);
+        tasks.spawn(async move { handle.warn_about_dns().await });
+        let tls_check = Arc::clone(&self.tls_check);
+        tasks.spawn(async move { tls_check.check_on_demand().await });
         tasks.spawn(Arc::clone(&self.handle).watch_replication());
         let handle = Arc::clone(&self.handle);
         let warnings = handle.metrics().warnings.clone();

@@ -316,7 +316,7 @@ impl Node {
         let (consensus, service) = started
             .map_err(|error| ServerError::raft(error, self.failed.as_mut(), self.dir.path()))?;
         if let Some(addresses) = self.sockets.sentinel_addresses(&self.config.protocols) {
-            consensus.monitor.set_sentinel_addresses(addresses);
+            consensus.sentinels.set_own(addresses);
         }
         HostCheck::new(self, &record)
             .before_serving(&consensus)

@@ -115,7 +115,7 @@ impl ServiceHandle {
     /// Returns the other members that are known to serve Sentinel.
     pub(crate) async fn other_sentinels(self) -> Vec<OtherSentinel> {
         match self.service() {
-            Ok(service) => service.consensus.monitor.other_sentinels().await,
+            Ok(service) => service.consensus.sentinels.others().await,
             Err(_) => Vec::new(),
         }
     }

@@ -34,8 +34,8 @@ impl ServiceHandle {
         let monitor = &service.consensus.monitor;
         let latest = Instant::now() + STATUS_TIMEOUT + monitor.relay_time();
         let latest = latest.min(context.deadline);
-        let (view, tls_failures) =
-            join(monitor.cluster(latest), monitor.tls_failures(latest)).await;
+        let tls_failures = service.consensus.tls_check.failures(latest);
+        let (view, tls_failures) = join(monitor.cluster(latest), tls_failures).await;
         Ok(service.describe_cluster(&view?, tls_failures))
     }
 }
@@ -45,8 +45,8 @@ impl Service {
     /// yet to poll a new leader.
     pub(super) fn known_health(&self) -> Option<HealthBody> {
         self.check_history().ok()?;
-        let monitor = &self.consensus.monitor;
-        let status = self.describe_cluster(&monitor.known_view()?, monitor.known_tls_failures());
+        let view = self.consensus.monitor.known_view()?;
+        let status = self.describe_cluster(&view, self.consensus.tls_check.known_failures());
         status.health
     }
 

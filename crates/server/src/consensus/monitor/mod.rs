@@ -1,5 +1,13 @@
-//! Observes the cluster: member status, Raft progress, stalled replication, failed peer
-//! connections, host warnings, replica divergence, and peer and leader events.
+//! Polls the members, and reports on the cluster: member status, Raft progress, stalled replication,
+//! failed peer connections, host warnings, replica divergence, and peer and leader events.
+//!
+//! Other parts act on the results:
+//!
+//! - The elections use the polled latency, disks and connections. `docs/internals/elections.md`
+//!   lists those inputs.
+//! - The stalls and the failed connections decide whether this node is ready, and which error a
+//!   request gets if it is not committed.
+//! - A membership change depends on the voters that are available.
 //!
 //! [`Monitor`] owns the load samples, and holds the other sources of this node's status: the disk,
 //! the log size and the highest supported feature level.
@@ -9,7 +17,6 @@
 
 mod cluster_status;
 pub(super) mod divergence;
-mod dns_check;
 mod election_age;
 mod host_warnings;
 mod last_known;
@@ -20,9 +27,7 @@ mod peer_events;
 mod peer_rates;
 mod poll;
 pub(super) mod progress;
-mod sentinels;
 pub(super) mod stalls;
-mod tls_check;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -30,9 +35,7 @@ use std::sync::{Arc, Mutex};
 use self::election_age::WonElection;
 use self::last_known::LastKnown;
 use self::peer_connections::FailedConnections;
-use self::sentinels::Sentinels;
 use self::stalls::PolledStall;
-use self::tls_check::TlsCheck;
 use super::handle::RaftHandle;
 use super::read::limiter::ReadLimiter;
 use crate::store::{Disk, LogSize};
@@ -61,8 +64,6 @@ pub(crate) struct Monitor {
     /// The last election that this node has won since it started.
     won_election: Mutex<Option<WonElection>>,
     pub(crate) history: LoadHistory,
-    sentinels: Sentinels,
-    tls_check: TlsCheck,
 }
 
 impl Monitor {
@@ -88,8 +89,6 @@ impl Monitor {
             peer_rates: Mutex::default(),
             won_election: Mutex::default(),
             history: LoadHistory::default(),
-            sentinels: Sentinels::default(),
-            tls_check: TlsCheck::default(),
         }
     }
 

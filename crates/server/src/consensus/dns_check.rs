@@ -7,7 +7,7 @@
 use highwater_common::dns::{LookupFault, Trouble};
 use tokio::time::sleep;
 
-use super::Monitor;
+use super::handle::RaftHandle;
 use crate::host;
 use crate::telemetry::stall::CHECK_INTERVAL;
 use crate::telemetry::warnings::Source;
@@ -25,13 +25,13 @@ struct Finding {
     is_connected: bool,
 }
 
-impl Monitor {
+impl RaftHandle {
     /// Keeps this node's warning about DNS up to date. Runs until the node stops.
-    pub(crate) async fn warn_about_dns(&self) {
-        let mut reporter = self.handle.metrics().warnings.reporter(Source::Dns);
+    pub(super) async fn warn_about_dns(&self) {
+        let mut reporter = self.metrics().warnings.reporter(Source::Dns);
         for check in 1_u64.. {
             sleep(CHECK_INTERVAL).await;
-            let membership = self.handle.membership();
+            let membership = self.membership();
             let findings: Vec<Finding> = (membership.nodes())
                 .filter_map(|(id, member)| self.check_name(*id, member))
                 .collect();
@@ -41,10 +41,7 @@ impl Monitor {
             let findings = findings.into_iter().map(|finding| (finding.node, finding));
             reporter.record_each(findings, |persistent| warning(&persistent));
             if check.is_multiple_of(CHECKS_PER_LOOKUP) && !host::is_simulated() {
-                for (_, member) in membership
-                    .nodes()
-                    .filter(|(id, _)| **id != self.handle.node())
-                {
+                for (_, member) in membership.nodes().filter(|(id, _)| **id != self.node()) {
                     host::resolver().refresh(member.peer.host());
                 }
             }
@@ -52,7 +49,7 @@ impl Monitor {
     }
 
     fn check_name(&self, node: NodeId, member: &Member) -> Option<Finding> {
-        let peers = self.handle.peers();
+        let peers = self.peers();
         // This node does not dial itself.
         if node == peers.node() {
             return None;

@@ -4,16 +4,15 @@
 //! it has Sentinel clients.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::Monitor;
-use crate::consensus::handle::Leader;
-use crate::consensus::peer::messages::{Call, Reply};
+use super::handle::{Leader, RaftHandle};
+use super::peer::messages::{Call, Reply};
 use crate::types::{Member, NodeId, OtherSentinel, SentinelAddresses};
 
 /// How long the replies are used before the peers are queried again.
@@ -24,8 +23,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The Sentinel addresses of this node and of its peers.
-#[derive(Debug, Default)]
-pub(super) struct Sentinels {
+#[derive(Debug)]
+pub(crate) struct Sentinels {
+    handle: Arc<RaftHandle>,
     own: OnceLock<SentinelAddresses>,
     others: Mutex<Replies>,
 }
@@ -37,27 +37,35 @@ struct Replies {
     refreshed: Option<Instant>,
 }
 
-impl Monitor {
+impl Sentinels {
+    pub(super) fn new(handle: Arc<RaftHandle>) -> Self {
+        Self {
+            handle,
+            own: OnceLock::new(),
+            others: Mutex::default(),
+        }
+    }
+
     /// Sets the addresses that this node reports to the sentinels of its peers.
-    pub(crate) fn set_sentinel_addresses(&self, addresses: SentinelAddresses) {
-        self.sentinels.own.get_or_init(|| addresses);
+    pub(crate) fn set_own(&self, addresses: SentinelAddresses) {
+        self.own.get_or_init(|| addresses);
     }
 
     /// Returns this node's addresses, if it serves Sentinel.
-    pub(crate) fn sentinel_addresses(&self) -> Option<SentinelAddresses> {
-        self.sentinels.own.get().cloned()
+    pub(crate) fn own(&self) -> Option<SentinelAddresses> {
+        self.own.get().cloned()
     }
 
     /// Returns the other members that are known to serve Sentinel.
-    pub(crate) async fn other_sentinels(&self) -> Vec<OtherSentinel> {
-        let mut replies = self.sentinels.others.lock().await;
+    pub(crate) async fn others(&self) -> Vec<OtherSentinel> {
+        let mut replies = self.others.lock().await;
         let age = replies.refreshed.map(|at| at.elapsed());
         if age.is_none_or(|age| age >= REFRESH_INTERVAL) {
             let membership = self.handle.membership();
             let peers = membership.nodes();
             let peers = peers.filter(|(id, _)| **id != self.handle.node() && !self.is_down(**id));
-            let queries = peers
-                .map(async |(id, member)| Some((*id, self.query_sentinel(*id, member).await?)));
+            let queries =
+                peers.map(async |(id, member)| Some((*id, self.query(*id, member).await?)));
             let received = join_all(queries).await.into_iter().flatten();
             replies.addresses.extend(received);
             let is_member = |id: &NodeId| membership.get_node(id).is_some();
@@ -80,11 +88,7 @@ impl Monitor {
     }
 
     /// Returns `None` if the peer does not reply, and `Some(None)` if it has no usable addresses.
-    async fn query_sentinel(
-        &self,
-        id: NodeId,
-        member: &Member,
-    ) -> Option<Option<SentinelAddresses>> {
+    async fn query(&self, id: NodeId, member: &Member) -> Option<Option<SentinelAddresses>> {
         let deadline = Instant::now() + REFRESH_TIMEOUT + self.handle.round_trip();
         match self.handle.call(id, member, Call::Sentinel, deadline).await {
             Ok(Reply::Sentinel(addresses)) => Some(addresses),
