@@ -294,7 +294,7 @@ tests:
           {labels: '{sequence="counter"}', value: 1}]}
 
   # The cases of HighwaterQuorumAtRisk and HighwaterNoLeader, harmless ones first. An instance is
-  # named after its node id. A node of 0.9.0 has no highwater_tolerates_loss_of.
+  # named after its node id.
   - name: a single node does not page
     interval: 30s
     input_series:
@@ -371,26 +371,6 @@ tests:
     promql_expr_test:
       - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
 
-  - name: the restart of the last leader of 0.9.0 does not page
-    interval: 30s
-    input_series:
-      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x9 stale _x1 0x28'}
-      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 stale'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x9 stale'}
-      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x9 1x30'}
-      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x9 2x30'}
-      - {series: 'highwater_voters{job="ids", instance="2"}', values: '3x40'}
-      - {series: 'highwater_tolerates_loss_of{job="ids", instance="2"}', values: '1x9 0x5 1x24'}
-      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="1", role="follower"}', values: '_x10 0x1 1x28'}
-      - {series: 'highwater_peer_answers{job="ids", instance="2", peer="3", role="follower"}', values: '_x10 1x30'}
-    promql_expr_test:
-      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
-
   - name: an election does not page
     interval: 30s
     input_series:
@@ -427,7 +407,7 @@ tests:
     promql_expr_test:
       - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
 
-  - name: a partitioned former leader of 5 voters does not page, even if its successor runs 0.9.0
+  - name: a partitioned former leader of 5 voters does not page
     interval: 30s
     input_series:
       - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
@@ -446,6 +426,7 @@ tests:
       - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
       - {series: 'highwater_term{job="ids", instance="2"}', values: '2x40'}
       - {series: 'highwater_voters{job="ids", instance="2"}', values: '5x40'}
+      - {series: 'highwater_tolerates_loss_of{job="ids", instance="2"}', values: '1x40'}
       - {series: 'highwater_peer_answers{job="ids", instance="2", peer="1", role="follower"}', values: '0x40'}
       - {series: 'highwater_peer_answers{job="ids", instance="2", peer="3", role="follower"}', values: '1x40'}
       - {series: 'highwater_peer_answers{job="ids", instance="2", peer="4", role="follower"}', values: '1x40'}
@@ -477,55 +458,6 @@ tests:
       - {series: 'highwater_voters{job="ids", instance="1"}', values: '1x40'}
       - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '0x40'}
       - {series: 'highwater_health{job="ids", instance="1", verdict="unavailable"}', values: '1x40'}
-    promql_expr_test:
-      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
-
-  - name: healthy nodes of 0.9.0 do not page
-    interval: 30s
-    input_series:
-      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
-    promql_expr_test:
-      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
-
-  - name: a follower's number does not page under a leader of 0.9.0
-    interval: 30s
-    input_series:
-      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
-      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x40'}
-      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x40'}
-      - {series: 'highwater_voters{job="ids", instance="2"}', values: '3x40'}
-      - {series: 'highwater_tolerates_loss_of{job="ids", instance="2"}', values: '0x40'}
-    promql_expr_test:
-      - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
-
-  - name: followers of 0.9.0 do not page under a newer leader
-    interval: 30s
-    input_series:
-      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
-      - {series: 'highwater_tolerates_loss_of{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x40'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
-      - {series: 'highwater_leads{job="ids", instance="2"}', values: '0x40'}
-      - {series: 'highwater_ready{job="ids", instance="2"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="2"}', values: '1x40'}
-      - {series: 'highwater_voters{job="ids", instance="2"}', values: '3x40'}
     promql_expr_test:
       - {expr: *ever_paged, eval_time: 20m, exp_samples: []}
 
@@ -616,40 +548,6 @@ tests:
       - {expr: *paging, eval_time: 5m30s, exp_samples: []}
       - {expr: *paging, eval_time: 6m, exp_samples: [*at_risk]}
       - {expr: *paging, eval_time: 15m, exp_samples: []}
-
-  - name: a voter that is down pages after 1 minute with nodes of 0.9.0
-    interval: 30s
-    input_series:
-      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 0x19 1x10'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
-    promql_expr_test:
-      - {expr: *paging, eval_time: 5m30s, exp_samples: []}
-      - {expr: *paging, eval_time: 6m, exp_samples: [*at_risk]}
-      - {expr: *paging, eval_time: 15m, exp_samples: []}
-
-  - name: a voter that is down pages after 1 minute under a leader of 0.9.0 with a newer follower
-    interval: 30s
-    input_series:
-      - {series: 'highwater_build_info{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_leads{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_ready{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="1"}', values: '1x40'}
-      - {series: 'highwater_voters{job="ids", instance="1"}', values: '3x40'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="2", role="follower"}', values: '1x9 0x30'}
-      - {series: 'highwater_peer_answers{job="ids", instance="1", peer="3", role="follower"}', values: '1x40'}
-      - {series: 'highwater_leads{job="ids", instance="3"}', values: '0x40'}
-      - {series: 'highwater_ready{job="ids", instance="3"}', values: '1x40'}
-      - {series: 'highwater_term{job="ids", instance="3"}', values: '1x40'}
-      - {series: 'highwater_voters{job="ids", instance="3"}', values: '3x40'}
-      - {series: 'highwater_tolerates_loss_of{job="ids", instance="3"}', values: '1x40'}
-    promql_expr_test:
-      - {expr: *paging, eval_time: 5m30s, exp_samples: []}
-      - {expr: *paging, eval_time: 6m, exp_samples: [*at_risk]}
 
   - name: 2 voters page after 1 minute
     interval: 30s

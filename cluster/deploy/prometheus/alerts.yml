@@ -66,7 +66,7 @@ groups:
       - alert: HighwaterQuorumAtRisk
         # The leader's number is also 0 while a voter catches up, so the first condition pauses for 5
         # minutes after a node restarts or reconnects. The second condition does not pause: it counts
-        # the followers that respond, which is also all that a leader before 0.10.0 reports.
+        # the followers that respond.
         expr: |
           (
             job:highwater_tolerates_loss_of:leader == 0
