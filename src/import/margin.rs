@@ -1,6 +1,6 @@
 //! The margin: the ids that an import leaves to an old counter that is still running.
 //!
-//! A margin ends just below the sequence's `start`. The mark rises with every grant, so it cannot
+//! A margin ends one increment below the sequence's `start`, which leaves room for a block. The mark rises with every grant, so it cannot
 //! show where Highwater's ids begin. No id below `start` is granted, and it changes only if the
 //! sequence is retired and created again.
 //!
@@ -96,8 +96,9 @@ pub(crate) struct Margin {
 
 impl Margin {
     /// Returns the margin that the old counter at `mark` has below a sequence's `start`.
-    pub(crate) fn below(start: Number, mark: &Mark) -> Self {
-        let limit = value(start).checked_sub(1);
+    pub(crate) fn below(start: Number, increment: u64, mark: &Mark) -> Self {
+        let start = value(start);
+        let limit = (start > 0).then(|| start.saturating_sub(increment));
         let left = limit.and_then(|limit| limit.checked_sub(mark.at_least()));
         Self {
             sequence: mark.sequence.clone(),
@@ -199,12 +200,14 @@ pub(crate) fn reserve(
     let mut rejections = Vec::new();
     for mark in marks {
         let end = mark.at_least().saturating_add(sizes.of(mark));
-        let start = match existing.get(&mark.sequence) {
+        let found = existing.get(&mark.sequence);
+        let increment = found.map_or(mark.increment(), |found| value(found.increment));
+        let start = match found {
             Some(found) => start_of_existing(&mark.settings, found, end),
             None => start_of_new(mark, sizes.of(mark)),
         };
         match start {
-            Ok(start) => margins.push(start_at(start, mark)),
+            Ok(start) => margins.push(start_at(start, increment, mark)),
             Err(reason) => rejections.push(Rejection { mark, end, reason }),
         }
     }
@@ -214,11 +217,11 @@ pub(crate) fn reserve(
     }
 }
 
-/// Records the limit in an entry, by giving its sequence a `start` just above it.
-fn start_at(start: Number, mark: &mut Mark) -> Margin {
-    let margin = Margin::below(start, mark);
+/// Records the limit in an entry, by giving its sequence a `start` one increment above it.
+fn start_at(start: Number, increment: u64, mark: &mut Mark) -> Margin {
+    let margin = Margin::below(start, increment, mark);
     mark.settings.start = Some(start);
-    mark.value = Some(margin.limit);
+    mark.value = Some(value(start).saturating_sub(1).into());
     margin
 }
 
@@ -244,7 +247,7 @@ fn start_of_existing(
     Ok(found.start)
 }
 
-/// Returns the `start` of a new sequence: its first value above a margin of `size`.
+/// Returns the `start` of a new sequence: its first value whose block is above a margin of `size`.
 fn start_of_new(mark: &Mark, size: u64) -> Result<Number, Reason> {
     let start = mark.settings.start.map_or(1, value);
     let increment = mark.increment();
@@ -254,7 +257,8 @@ fn start_of_new(mark: &Mark, size: u64) -> Result<Number, Reason> {
     let Ok(settings) = settings else {
         return Err(no_room);
     };
-    let size_max = largest_size(&settings, mark.at_least());
+    // The block of the sequence's last value must fit above the margin.
+    let size_max = largest_size(&settings, mark.at_least().saturating_add(increment - 1));
     if size_max == 0 {
         return Err(no_room);
     }
@@ -264,7 +268,7 @@ fn start_of_new(mark: &Mark, size: u64) -> Result<Number, Reason> {
             size_max,
         });
     }
-    let first = settings.next_above(Some(mark.at_least() + size));
+    let first = settings.next_above(Some(settings.round_up(mark.at_least() + size)));
     first.map(Number::from).ok_or(no_room)
 }
 

@@ -125,7 +125,26 @@ async fn margin_keeps_the_stride_and_follows_the_highest_mark() {
     let out_of_step = "sequence,at_least,start\np,53,4";
     node.run("sequence import - --margin 105", out_of_step, 4);
 
-    assert_eq!([node.next("p"), node.next("p")], [163, 173]);
+    assert_eq!([node.next("p"), node.next("p")], [173, 183]);
+}
+
+#[tokio::test]
+async fn margin_leaves_room_for_a_block_above_its_limit() {
+    let node = Fixture::start().await;
+    let marks = |name, mark| format!("sequence,at_least,increment\n{name},{mark},50");
+
+    for (name, mark, size, limit) in [
+        ("in-step", 1001, 1000, 2001),
+        ("large", 1000, 1000, 2001),
+        ("small", 1020, 10, 1051),
+    ] {
+        let import = format!("sequence import - --margin {size}");
+        node.run(&import, &marks(name, mark), 0);
+
+        node.run("sequence check - --margin", &marks(name, limit), 0);
+        node.run("sequence check - --margin", &marks(name, limit + 1), 10);
+        assert_eq!(node.next(name), limit + 50);
+    }
 }
 
 #[tokio::test]

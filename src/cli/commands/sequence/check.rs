@@ -100,7 +100,9 @@ async fn check(
             None => state_of_missing(client, &mark.sequence).await?,
         };
         let finding = if args.margin {
-            margins.extend(found.map(|found| Margin::below(found.start, &mark)));
+            margins.extend(
+                found.map(|found| Margin::below(found.start, value(found.increment), &mark)),
+            );
             check_old_counter(&mark, state)
         } else {
             check_stored_id(&mark, state)
