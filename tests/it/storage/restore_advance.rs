@@ -1,6 +1,7 @@
 //! Tests that a restore does not repeat the ids of sequences that were created or changed after the
 //! backup.
 
+use std::fs;
 use std::path::PathBuf;
 
 use serde_json::{Value, json};
@@ -420,7 +421,7 @@ async fn floor_of_an_unknown_name_is_reported_and_applies_when_the_name_is_creat
 
     let lines: Vec<String> = (0..300).map(|number| format!("f{number},1")).collect();
     let file = drill.path("floors");
-    std::fs::write(&file, lines.join("\n")).unwrap();
+    fs::write(&file, lines.join("\n")).unwrap();
     drill.back_up();
     drill
         .restore(&["--advance-by", "0", "--floors", file.to_str().unwrap()])
@@ -445,7 +446,7 @@ async fn restore_names_every_sequence_that_it_exhausts() {
         );
     }
     let backup = drill.path("backup");
-    std::fs::remove_file(&backup).unwrap();
+    fs::remove_file(&backup).unwrap();
     drill.back_up();
 
     let text = drill.restore(&MILLION).await;
@@ -562,6 +563,13 @@ async fn suggested_advance_keeps_small_ids_of_a_wide_sequence_below_2_to_the_53(
     assert_eq!(drill.next("tickets"), 900_719_925_924_101);
     assert_eq!(drill.next("blocks"), 900_719_925_474_101);
     assert!(drill.next("large") > 900_000_000_000_000_000);
+    // The runbook redoes imports and advances while the restore is pending.
+    let list = drill.directory.path().join("marks.csv");
+    fs::write(&list, "sequence,at_least\ntickets,500000\nblocks,0\n").unwrap();
+    let imported = drill.run(&format!("sequence import {}", list.display()));
+    assert_eq!(imported.trim(), "0 created, 0 advanced, 2 unchanged");
+    drill.run("sequence advance tickets 600000");
+    assert_eq!(drill.next("tickets"), 900_719_926_014_101);
     drill.back_up();
     drill.restore(&["--advance-suggested"]).await;
     for name in ["tickets", "blocks"] {

@@ -1,6 +1,7 @@
 //! Changes to sequences: create, alter, widen, retire, advance and import. Each requires the
 //! `admin` scope and supports a dry run, except for skipping cached ids.
 
+use futures::{StreamExt as _, stream};
 use highwater_common::sequence::{IdForm, SequenceName, Settings, TimeLayout};
 use highwater_common::wire::{IdempotencyKey, ProblemOutcome};
 use serde::Deserialize;
@@ -14,6 +15,9 @@ use crate::table::{
     Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, RedoError, Refusal,
     Sequence, Table,
 };
+
+/// The number of an import's advances that share a commit and a read.
+const CONCURRENT_ADVANCES: usize = 100;
 
 /// Whether to evaluate a change without applying it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -361,7 +365,7 @@ impl Service {
 
     /// Imports the high-water marks of external counters. Returns one result per part, in order.
     ///
-    /// That takes one commit. While a restore is pending, each time-based sequence takes another.
+    /// That takes one commit. While a restore is pending, some parts become advances.
     pub(crate) async fn import(
         &self,
         context: RequestContext<'_>,
@@ -379,17 +383,20 @@ impl Service {
             // No part is left for the common commit.
             Err(_) => Vec::new(),
         };
-        for (position, part) in parts.iter().enumerate() {
-            if !table.imports_by_advance(part) {
-                continue;
-            }
+        let separate = parts.iter().enumerate();
+        let separate = Vec::from_iter(separate.filter(|(_, part)| table.imports_by_advance(part)));
+        let advances = Vec::from_iter(separate.iter().map(|(_, part)| {
             let advance = Command::Advance {
                 sequence: part.sequence.clone(),
                 to: part.at_least,
             };
-            let advanced = self.execute(context, advance, dry_run);
-            let is_partly_applied = dry_run == DryRun::No && !outcomes.is_empty();
-            let outcome = match advanced.await {
+            self.execute(context, advance, dry_run)
+        }));
+        let results = stream::iter(advances).buffered(CONCURRENT_ADVANCES);
+        let results: Vec<_> = results.collect().await;
+        let is_partly_applied = dry_run == DryRun::No && parts.len() > 1;
+        for ((position, _), advanced) in separate.into_iter().zip(results) {
+            let outcome = match advanced {
                 Ok(Outcome::Advanced {
                     previous,
                     high,

@@ -4,15 +4,11 @@
 //! The rules are those of "The suggested advance" and "Time-based sequences" in
 //! `docs/reference/recovery.md`.
 
-use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, Settings, TimeLayout};
+use highwater_common::sequence::{SequenceName, Settings, TimeLayout};
 
 use super::Backup;
 use super::estimates::demand;
 use crate::table::{Sequence, Skip, Table};
-
-/// The fewest ids that a counter skips if its advance is reduced to stay below 2^53. They last
-/// 11 days at 1,000,000 ids per second.
-const REDUCED_ADVANCE_IDS_MIN: u64 = 1_000_000_000_000;
 
 /// The source of suggested advances: the grant rates of the backups, and the time of the restore.
 #[derive(Debug, Clone, Copy)]
@@ -110,7 +106,9 @@ impl AdvanceEstimator<'_> {
         let share_of_remaining = sequence.margin();
         let from_rate = self.rate_estimate(name);
         let full = share_of_remaining.max(from_rate);
-        let reduced = advance_within_safe_numbers(sequence, from_rate);
+        // An advance that does not exceed the demand is a low estimate.
+        let twice_demand = demand(&sequence.settings, sequence.high).saturating_mul(2);
+        let reduced = sequence.reduced_margin(twice_demand.max(from_rate));
         let advance = reduced.map_or(full, |reduced| reduced.min(full));
         tracing::debug!(
             sequence = %name,
@@ -196,33 +194,11 @@ impl AdvanceEstimator<'_> {
     }
 }
 
-/// Returns a sufficient advance after which the counter's next id is below 2^53, or `None` if there
-/// is none. JavaScript reads different ids above 2^53 as equal, and a mark can never be lowered.
-fn advance_within_safe_numbers(counter: &Sequence, from_rate: u64) -> Option<u64> {
-    let settings = &counter.settings;
-    let increment = settings.increment().get();
-    let before_start = settings.start().saturating_sub(1);
-    let position = counter.high.unwrap_or(0).max(before_start);
-    let room = NUMBER_SAFE_MAX.checked_sub(position)?;
-
-    // A counter with the default `max_value` skips this share.
-    let share_of_room = (room * Skip::PERCENT)
-        .div_ceil(100)
-        .next_multiple_of(increment);
-    // The share is small if the mark is close to 2^53, or if the increment is large.
-    let fewest = REDUCED_ADVANCE_IDS_MIN.saturating_mul(increment);
-    // An advance that does not exceed the demand is a low estimate.
-    let twice_demand = demand(settings, counter.high).saturating_mul(2);
-
-    let advance = share_of_room.max(fewest).max(twice_demand).max(from_rate);
-    (advance.saturating_add(increment) <= room).then_some(advance)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
 
-    use highwater_common::sequence::RangeCount;
+    use highwater_common::sequence::{NUMBER_SAFE_MAX, RangeCount};
 
     use super::*;
     use crate::store::state_machine::usage_rate::MarkGrowth;

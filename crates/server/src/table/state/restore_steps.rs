@@ -22,10 +22,13 @@
 //! ([`Sequence::margin`]). Applying the log uses the percentage, because stored entries must give
 //! the same state. The node therefore replaces or rejects each command for which the two differ.
 //!
+//! The node also replaces an advance or import of an existing counter that can stay below 2^53
+//! ([`Sequence::reduced_margin`]).
+//!
 //! These types are stored with a positional codec: changing the order or type of a field or variant
 //! changes the format.
 
-use highwater_common::sequence::{SequenceName, Settings};
+use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, Settings};
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +40,10 @@ use crate::table::{Command, FeatureLevel, ImportPart, Outcome, Refusal};
 /// The estimated advance of a time-based sequence that is ahead of the clock. With the smallest
 /// shift, it covers 4 hours at 1,000,000 ids per second.
 const TIME_MARGIN_MS: u64 = 60 * 60 * 1_000;
+
+/// The fewest ids that a counter skips if its advance is reduced to stay below 2^53. They last
+/// 11 days at 1,000,000 ids per second.
+const REDUCED_MARGIN_IDS_MIN: u64 = 1_000_000_000_000;
 
 /// How far a restore advances a sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -243,7 +250,7 @@ impl Table {
     }
 
     /// Returns whether this part of an import must be proposed as an advance, because an import
-    /// could skip a percentage of a time-based sequence.
+    /// could skip a percentage of a time-based sequence, or needlessly take a counter above 2^53.
     pub(crate) fn imports_by_advance(&self, part: &ImportPart) -> bool {
         // An import applies a fixed distance correctly to any sequence.
         let pending = self.restore_steps.pending();
@@ -254,7 +261,12 @@ impl Table {
         let Some(found) = self.get(&part.sequence) else {
             return false;
         };
-        if !found.is_time_based() {
+        let moved = Sequence {
+            high: Some(part.at_least),
+            ..found
+        };
+        // The percentage is the right estimate for any other counter.
+        if !moved.is_time_based() && moved.redo_margin() == moved.margin() {
             return false;
         }
         // An advance does not compare the settings, so a part that differs stays an import, which
@@ -308,7 +320,8 @@ impl Table {
         let Some(mut found) = self.get(name) else {
             return Ok(to);
         };
-        let floor = found.redo(self.restore_steps.pending(), Some(to), unix_ms);
+        let steps = self.restore_steps.pending();
+        let floor = found.redo_with(Sequence::redo_margin, steps, Some(to), unix_ms);
 
         // Try the advance on this copy, because a mark that exhausts the sequence is final.
         let step = RestoreStep {
@@ -384,9 +397,48 @@ impl Sequence {
         }
     }
 
+    /// Returns a sufficient advance of at least `needed` after which a counter's next id is below 2^53,
+    /// or `None` if there is none. JavaScript reads different ids above 2^53 as equal, and a mark can
+    /// never be lowered.
+    pub(crate) fn reduced_margin(&self, needed: u64) -> Option<u64> {
+        let increment = self.settings.increment().get();
+        let before_start = self.settings.start().saturating_sub(1);
+        let position = self.high.unwrap_or(0).max(before_start);
+        let room = NUMBER_SAFE_MAX.checked_sub(position)?;
+
+        // A counter with the default `max_value` skips this share.
+        let share_of_room = (room * Skip::PERCENT)
+            .div_ceil(100)
+            .next_multiple_of(increment);
+        // The share is small if the mark is close to 2^53, or if the increment is large.
+        let fewest = REDUCED_MARGIN_IDS_MIN.saturating_mul(increment);
+
+        let advance = share_of_room.max(fewest).max(needed);
+        (advance.saturating_add(increment) <= room).then_some(advance)
+    }
+
+    /// Returns the estimate for a redone advance, which the node can reduce before it proposes.
+    fn redo_margin(&self) -> u64 {
+        let full = self.margin();
+        if self.is_time_based() || self.settings.max_value() <= NUMBER_SAFE_MAX {
+            return full;
+        }
+        self.reduced_margin(0).map_or(full, |it| it.min(full))
+    }
+
     /// Returns the mark that these restores give `position`, with [`Self::margin`] as the estimate.
     pub(super) fn redo(
         &self,
+        steps: &[RestoreStep],
+        position: Option<u64>,
+        unix_ms: u64,
+    ) -> Option<u64> {
+        self.redo_with(Self::margin, steps, position, unix_ms)
+    }
+
+    fn redo_with(
+        &self,
+        margin: fn(&Self) -> u64,
         steps: &[RestoreStep],
         position: Option<u64>,
         unix_ms: u64,
@@ -398,7 +450,7 @@ impl Sequence {
                 // The clock has passed every id that the old cluster granted.
                 Skip::Percent if moved.follows_clock(unix_ms) => Skip::NONE,
                 // A counter skips 10% of its ids, and a sequence ahead of the clock skips 1 hour.
-                Skip::Percent => Skip::Distance(moved.margin()),
+                Skip::Percent => Skip::Distance(margin(&moved)),
                 Skip::Distance(_) => step.skip,
             };
             high = RestoreStep { skip, ..*step }.raise(&self.settings, high);
