@@ -247,8 +247,7 @@ impl NodeProcess {
             command.args(["--peer-listen", &listens]);
         }
         command
-            // A local cluster is a throwaway one, unless `serve_args` has `--require-init`. Release
-            // 0.1.0 would reject the flag, but ignores the variable.
+            // A local cluster is a throwaway one, unless `serve_args` has `--require-init`.
             .env("HIGHWATER_REQUIRE_INIT", "false")
             // The kernel closes this pipe when the harness exits for any reason.
             .arg("--end-with-stdin")

@@ -16,12 +16,8 @@ use crate::HarnessError;
 
 /// Recovery advice that a startup error must contain. The first is for a corrupt, incomplete or
 /// stale directory. The second is for an empty one, if the reachable peers know the node only from
-/// the log. The third is release 0.1.0's wording of the first.
-const RECOVERY_HINTS: [&str; 3] = [
-    "replace the node with a new one",
-    "join it as a new node",
-    "replace the node by a new one",
-];
+/// the log.
+const RECOVERY_HINTS: [&str; 2] = ["replace the node with a new one", "join it as a new node"];
 
 /// The result of starting a node on its directory.
 pub(super) enum StartOutcome {
