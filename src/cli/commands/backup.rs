@@ -142,7 +142,8 @@ fn check_replaceable(file: &Path, new: &Backup) -> Result<(), CliError> {
     let why = match opened.and_then(|opened| Backup::read(opened, file)) {
         Ok(old) if new.continues(&old) => return Ok(()),
         Ok(old) => format!(
-            "it is a backup of cluster {}, and cluster {} was not restored from that cluster",
+            "it is a backup of cluster {}; cluster {} was not restored from that cluster, or was \
+             restored before that backup was taken",
             old.cluster, new.cluster
         ),
         Err(error) if error.may_be_valid() => {
