@@ -9,17 +9,12 @@ use highwater_common::wire::{
     PurgedBody, SequenceBody, SequenceStatusBody,
 };
 use reqwest::{Method, StatusCode};
-use tokio::time::Instant;
 
-use crate::api::reads::Consistency;
 use crate::attempt::request::{Effect, Request};
 use crate::attempt::response::{ChangeStatus, SuccessResponse};
 use crate::client::Client;
 use crate::types::error::ClientError;
 use crate::types::grant::Created;
-
-/// The deadline of an advance, divided by this number, limits the read that precedes it.
-const READ_DEADLINE_DIVISOR: u32 = 10;
 
 /// Whether a change is applied or only previewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,8 +35,8 @@ pub enum Run {
 ///
 /// If the response to one attempt is missing and another finds nothing to change, the first may
 /// have made the change. The fields `fresh` and `changed` are then false, and [`Changes::create`]
-/// and [`Changes::import_with_status`] return [`ChangeStatus::Uncertain`]. An advance that can
-/// raise the mark has an idempotency key, so its result is certain.
+/// and [`Changes::import_with_status`] return [`ChangeStatus::Uncertain`]. An advance
+/// has an idempotency key, so its result is certain.
 #[derive(Debug, Clone, Copy)]
 pub struct Changes<'a> {
     client: &'a Client,
@@ -227,7 +222,7 @@ impl<'a> Changes<'a> {
     }
 
     /// Like [`Changes::advance`], for a caller that takes the ids above the previous mark. A pending
-    /// restore therefore skips nothing. A node before release 0.9.0 rejects the request.
+    /// restore therefore skips nothing.
     #[doc(hidden)]
     pub async fn grant_up_to(
         self,
@@ -248,28 +243,12 @@ impl<'a> Changes<'a> {
         let body = AdvanceBody {
             to: Number::from(to),
         };
-        let began = Instant::now();
-        if self.client.shared().check.is_due() {
-            Box::pin(self.client.check_cluster(began + self.client.deadline)).await?;
-        }
         let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
-        // With a key, a node before release 0.6.0 would skip the rest of the cached window.
-        if self.run == Run::Real && !self.has_cached_up_to(sequence, to).await {
+        if self.run == Run::Real {
             request = request.with_key(IdempotencyKey::random());
         }
-        let request = request.with_body(&body).since(began);
+        let request = request.with_body(&body);
         invalidation.call(request).await?.parse_body(Some)
-    }
-
-    /// Returns whether a short local read shows a cached sequence whose mark has reached `to`. A
-    /// mark never falls, so a stale response is good enough.
-    async fn has_cached_up_to(self, sequence: &SequenceName, to: u64) -> bool {
-        let client = Client {
-            deadline: self.client.deadline / READ_DEADLINE_DIVISOR,
-            ..self.client.clone()
-        };
-        let found = client.reads(Consistency::Local).sequence(sequence).await;
-        found.is_ok_and(|found| found.cache > 0 && found.high.and_then(Number::get) >= Some(to))
     }
 
     /// Imports 1 to [`IMPORT_PARTS_MAX`](highwater_common::sequence::IMPORT_PARTS_MAX) sequences

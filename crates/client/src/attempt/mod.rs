@@ -12,8 +12,7 @@ use highwater_common::connection::ConnectionFailure;
 use highwater_common::wire::{
     CLUSTER_HEADER, HEDGED_HEADER, KEY_HEADER, OPTIONAL_HEADER, ProblemFacts,
 };
-use http::Extensions;
-use hyper_util::client::legacy::connect::{CaptureConnection, HttpInfo};
+use hyper_util::client::legacy::connect::CaptureConnection;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::{Instant, timeout_at};
 
@@ -52,25 +51,6 @@ pub(crate) struct Attempt<'a> {
 pub(crate) struct Reply {
     pub(crate) outcome: AttemptOutcome,
     pub(crate) source: Source,
-    connection: Option<CaptureConnection>,
-}
-
-impl Reply {
-    /// Returns the address to which the attempt has connected.
-    pub(crate) fn address(&self) -> Option<SocketAddr> {
-        let mut extras = Extensions::new();
-        let connected = self.connection.as_ref()?.connection_metadata();
-        connected.as_ref()?.get_extras(&mut extras);
-        extras.get().map(HttpInfo::remote_addr)
-    }
-
-    pub(crate) fn from_last_address(outcome: AttemptOutcome) -> Self {
-        Self {
-            outcome,
-            source: Source::LastAddress,
-            connection: None,
-        }
-    }
 }
 
 impl Client {
@@ -81,34 +61,21 @@ impl Client {
         attempt: &Attempt<'_>,
         facts: &mut ProblemFacts,
     ) -> Reply {
-        let mut reply = self.send_through_pool(attempt, facts).await;
-        if reply.source == Source::LastAddress {
-            reply.outcome = self.classify_at_last_address(attempt, reply.outcome);
-        }
-        reply
-    }
-
-    /// Works like [`Client::send_attempt`], but returns any response of a last address as it is.
-    pub(crate) async fn send_through_pool(
-        &self,
-        attempt: &Attempt<'_>,
-        facts: &mut ProblemFacts,
-    ) -> Reply {
         let resolver = &self.shared().resolver;
         let host = attempt.node.host();
         if attempt.cluster.is_none() && self.own_cluster().is_none() {
             resolver.expire(host);
         }
         let replacements = resolver.replacements();
-        let (outcome, connection) = match self.state().connections() {
+        let mut outcome = match self.state().connections() {
             Ok(connections) => self.exchange(&connections, attempt, facts).await,
-            Err(error) => (AttemptOutcome::not_connected(error.to_string()), None),
+            Err(error) => AttemptOutcome::not_connected(error.to_string()),
         };
-        Reply {
-            outcome,
-            source: resolver.source(host, replacements),
-            connection,
+        let source = resolver.source(host, replacements);
+        if source == Source::LastAddress {
+            outcome = self.classify_at_last_address(attempt, outcome);
         }
+        Reply { outcome, source }
     }
 
     /// Sends the attempt to one address of its node, over a connection of its own.
@@ -119,7 +86,7 @@ impl Client {
         facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
         match Connections::to_address(address, self.deadline, &self.shared().security) {
-            Ok(connections) => self.exchange(&connections, attempt, facts).await.0,
+            Ok(connections) => self.exchange(&connections, attempt, facts).await,
             Err(error) => AttemptOutcome::not_connected(error.to_string()),
         }
     }
@@ -133,7 +100,7 @@ impl Client {
 
     /// Names DNS in a failure at a last address, and keeps another service there from ending the
     /// call.
-    pub(crate) fn classify_at_last_address(
+    fn classify_at_last_address(
         &self,
         attempt: &Attempt<'_>,
         outcome: AttemptOutcome,
@@ -158,13 +125,13 @@ impl Client {
         AttemptOutcome::not_connected(not_at_last_address(detail))
     }
 
-    /// Sends the attempt once, over one of these connections. Also returns that connection.
+    /// Sends the attempt once, over one of these connections.
     async fn exchange(
         &self,
         connections: &Connections,
         attempt: &Attempt<'_>,
         facts: &mut ProblemFacts,
-    ) -> (AttemptOutcome, Option<CaptureConnection>) {
+    ) -> AttemptOutcome {
         let &Attempt { request, node, .. } = attempt;
         let left = attempt.deadline.saturating_duration_since(Instant::now());
         let margin = MARGIN_MAX.min(left / 5);
@@ -208,8 +175,7 @@ impl Client {
         };
         // Dropping an unfinished exchange closes its connection.
         let outcome = timeout_at(attempt.deadline, exchange).await;
-        let outcome = outcome.unwrap_or_else(|_| self.handle_timeout(node, connection.as_ref()));
-        (outcome, connection)
+        outcome.unwrap_or_else(|_| self.handle_timeout(node, connection.as_ref()))
     }
 
     /// Returns the outcome of an attempt that timed out.

@@ -193,11 +193,6 @@ impl Request {
         rest.split('/').next()?.parse().ok()
     }
 
-    /// Returns whether the request changes the cluster, other than by a lease.
-    pub(crate) fn is_change(&self) -> bool {
-        self.method != Method::GET && !self.is_lease()
-    }
-
     pub(crate) fn reports_no_change(&self, response: &SuccessResponse) -> bool {
         (self.reports_no_change)(response)
     }

@@ -30,7 +30,6 @@ use crate::attempt::response::{AttemptOutcome, ChangeStatus, SuccessResponse};
 use crate::attempt::{ATTEMPT_TIME_MIN, Attempt, UNAUTHENTICATED};
 use crate::client::Client;
 use crate::client::state::Shared;
-use crate::cluster::last_address::CheckedAddresses;
 use crate::cluster::nodes::{Candidate, NodeList, Rotation};
 use crate::types::LOG_TARGET;
 use crate::types::error::{ClientError, Setback, SetbackReason};
@@ -45,7 +44,6 @@ type CallResult = Result<SuccessResponse, ClientError>;
 struct Call<'a> {
     client: &'a Client,
     request: &'a Request,
-    checked: &'a CheckedAddresses,
     deadline: Instant,
     rotation: Rotation<'a>,
     in_flight: InFlight<'a, Finished<'a>>,
@@ -100,11 +98,9 @@ impl Client {
         }
         let known = shared.nodes.usable();
         let chosen_by_dns = self.first_node_by_dns(&known);
-        let checked = CheckedAddresses::default();
         let mut call = Call {
             client: self,
             request: &request,
-            checked: &checked,
             deadline,
             rotation: shared.nodes.rotation(&known, chosen_by_dns),
             in_flight: InFlight::new(self.deadline),
@@ -277,7 +273,6 @@ impl<'a> Call<'a> {
             AttemptTime::Enough
         };
         let request = self.request;
-        let checked = self.checked;
         let authorization = shared.credentials.authorization();
         let kind = self.in_flight.next_kind();
         let deadline = self.deadline;
@@ -295,7 +290,7 @@ impl<'a> Call<'a> {
             let mut facts = ProblemFacts::default();
             let outcome = match client.check_node(&attempt).await {
                 Ok(()) => {
-                    let sent = client.send_to_own_cluster(&attempt, &failed, checked, &mut facts);
+                    let sent = client.send_to_own_cluster(&attempt, &failed, &mut facts);
                     sent.await
                 }
                 Err(reason) => AttemptOutcome::NotApplied {

@@ -2,6 +2,5 @@
 
 pub(crate) mod check;
 pub(crate) mod fence;
-pub(crate) mod last_address;
 pub(crate) mod nodes;
 mod other_cluster;

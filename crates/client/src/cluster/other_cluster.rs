@@ -4,7 +4,7 @@
 //! repeats ids. Both have a higher epoch, so the client leaves only a cluster that no longer runs.
 //! See "Other clusters" in `docs/internals/clients.md`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use highwater_common::connection::ConnectionFailure;
@@ -18,10 +18,9 @@ use tokio::time::{Instant, timeout_at};
 use crate::attempt::hedging::AttemptKind;
 use crate::attempt::request::{Effect, Request, STATUS_PATH};
 use crate::attempt::response::AttemptOutcome;
-use crate::attempt::{Attempt, Reply, UNAUTHENTICATED, not_at_last_address};
+use crate::attempt::{Attempt, not_at_last_address};
 use crate::client::Client;
 use crate::cluster::check::mismatch;
-use crate::cluster::last_address::CheckedAddresses;
 use crate::net::resolver::Source;
 use crate::types::error::SetbackReason;
 use crate::types::limits::refresh_wait;
@@ -121,8 +120,6 @@ struct Query {
     authorization: Option<HeaderValue>,
     /// Whether an attempt of the call has failed at this URL.
     has_failed: bool,
-    /// The address of this URL at which an older node of another cluster has served the request.
-    served_at: Option<IpAddr>,
     deadline: Instant,
 }
 
@@ -132,15 +129,14 @@ impl Client {
         &self,
         attempt: &Attempt<'_>,
         failed: &[&NodeUrl],
-        checked: &CheckedAddresses,
         facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
         let earlier_refusal = self.shared().resolver.take_refusal(attempt.node);
         let Some(cluster) = attempt.cluster else {
             return self.send_attempt(attempt, facts).await.outcome;
         };
-        let reply = self.send_named(attempt, checked, facts).await;
-        if !self.is_refusal(attempt, &reply).await {
+        let reply = self.send_attempt(attempt, facts).await;
+        if !is_refusal(attempt, &reply.outcome) {
             return reply.outcome;
         }
         self.avoid_address(attempt.node);
@@ -148,23 +144,22 @@ impl Client {
         let confirmed =
             resolver.confirm(attempt.node, earlier_refusal, refresh_wait(self.deadline));
         if reply.source == Source::LastAddress && !confirmed.await {
-            return failure(reply, not_at_last_address("it leads to another cluster"));
+            return AttemptOutcome::not_connected(not_at_last_address(
+                "it leads to another cluster",
+            ));
         }
-        let is_served = matches!(reply.outcome, AttemptOutcome::Success(_));
-        let served_at = reply.address().filter(|_| is_served).map(|it| it.ip());
-        let search = Box::pin(self.search(cluster, attempt, served_at, failed));
+        let search = Box::pin(self.search(cluster, attempt, failed));
         let Ok(Search::NotFound(Some(address))) = timeout_at(attempt.deadline, search).await else {
             // A client that has met only a minority of its nodes may be the one in the wrong cluster.
             self.shared().check.repeat_if_provisional();
-            return failure(reply, ConnectionFailure::OtherCluster.message().to_owned());
+            return AttemptOutcome::not_connected(
+                ConnectionFailure::OtherCluster.message().to_owned(),
+            );
         };
         // A pinned client's lease ends in `ClientError::Fenced`, which must contain a grant.
         if self.shared().fence.pinned().is_some() && !attempt.request.is_lease() {
-            return pin_error(reply.outcome, attempt.node, cluster);
-        }
-        // A further request could exceed the token's quota.
-        if served_at == Some(address.ip()) {
-            return reply.outcome;
+            let detail = format!("{} does not belong to cluster {cluster}", attempt.node);
+            return AttemptOutcome::Rejected(mismatch(detail, hint::CHECK_PIN));
         }
         // The search may have used half of a read's limit, so this request gets the other half.
         let deadline = match self.read_limit {
@@ -180,37 +175,9 @@ impl Client {
         Box::pin(self.send_to_address(address, &unnamed, facts)).await
     }
 
-    async fn is_refusal(&self, attempt: &Attempt<'_>, reply: &Reply) -> bool {
-        let problem = match &reply.outcome {
-            AttemptOutcome::Success(response) => {
-                let request = attempt.request;
-                return (request.is_lease() || request.path == STATUS_PATH)
-                    && (response.cluster()).is_some_and(|found| Some(found) != attempt.cluster);
-            }
-            AttemptOutcome::Rejected(problem) => problem,
-            AttemptOutcome::NotApplied { .. } | AttemptOutcome::Unknown { .. } => return false,
-        };
-        if problem.code == ProblemCode::OtherCluster.name() {
-            return true;
-        }
-        // A node before 0.10.0 ignores the name, and may reject the token.
-        if reply.source == Source::Answer || problem.status != UNAUTHENTICATED {
-            return false;
-        }
-        let rejected = attempt.authorization.as_ref();
-        let credentials = &self.shared().credentials;
-        !credentials.reload(rejected, attempt.deadline).await
-    }
-
     /// Searches for the client's cluster after the attempt's URL has refused. If it is not found,
     /// returns an address of that URL.
-    async fn search(
-        &self,
-        cluster: &str,
-        attempt: &Attempt<'_>,
-        served_at: Option<IpAddr>,
-        failed: &[&NodeUrl],
-    ) -> Search {
+    async fn search(&self, cluster: &str, attempt: &Attempt<'_>, failed: &[&NodeUrl]) -> Search {
         let shared = self.shared();
         // After a switch by DNS, the learned members still belong to the old cluster.
         let may_be_switch =
@@ -230,7 +197,6 @@ impl Client {
             let query = Query {
                 client: client.clone(),
                 has_failed: has_refused || failed.contains(&&node),
-                served_at: served_at.filter(|_| has_refused),
                 node,
                 cluster: cluster.to_owned(),
                 authorization: attempt.authorization.clone(),
@@ -265,11 +231,9 @@ impl Query {
         let mut responded = None;
         while let Some(Ok((address, presence))) = requests.join_next().await {
             match presence {
-                Presence::Runs => return Search::Found,
-                // An older node of the other cluster applies its own limits.
-                Presence::Limited if self.served_at != Some(address.ip()) => return Search::Found,
+                Presence::Runs | Presence::Limited => return Search::Found,
                 Presence::Hidden if !self.has_failed => return Search::Found,
-                Presence::OtherCluster | Presence::Limited => responded = Some(address),
+                Presence::OtherCluster => responded = Some(address),
                 Presence::Hidden | Presence::Absent => responded = responded.or(Some(address)),
                 Presence::Silent => {}
             }
@@ -293,29 +257,16 @@ impl Query {
     }
 }
 
-/// Turns a refusal into a failure after which the call tries the other nodes.
-fn failure(refusal: Reply, cause: String) -> AttemptOutcome {
-    match refusal.outcome {
-        // The client's own cluster may have sent this error.
-        AttemptOutcome::Rejected(problem) if problem.code != ProblemCode::OtherCluster.name() => {
-            AttemptOutcome::NotApplied {
-                reason: SetbackReason::Problem(problem),
-                retry_after: None,
-            }
+/// Returns whether another cluster has responded to an attempt that names a cluster.
+fn is_refusal(attempt: &Attempt<'_>, outcome: &AttemptOutcome) -> bool {
+    match outcome {
+        // An agent ignores the name, so only its grant shows that it serves another cluster.
+        AttemptOutcome::Success(response) => {
+            let request = attempt.request;
+            (request.is_lease() || request.path == STATUS_PATH)
+                && (response.cluster()).is_some_and(|found| Some(found) != attempt.cluster)
         }
-        _ => AttemptOutcome::not_connected(cause),
-    }
-}
-
-/// Turns a refusal into the rejection that ends a pinned client's read or change.
-fn pin_error(refusal: AttemptOutcome, node: &NodeUrl, pinned: &str) -> AttemptOutcome {
-    match refusal {
-        AttemptOutcome::Rejected(problem) if problem.code != ProblemCode::OtherCluster.name() => {
-            AttemptOutcome::Rejected(problem)
-        }
-        _ => {
-            let detail = format!("{node} does not belong to cluster {pinned}");
-            AttemptOutcome::Rejected(mismatch(detail, hint::CHECK_PIN))
-        }
+        AttemptOutcome::Rejected(problem) => problem.code == ProblemCode::OtherCluster.name(),
+        AttemptOutcome::NotApplied { .. } | AttemptOutcome::Unknown { .. } => false,
     }
 }

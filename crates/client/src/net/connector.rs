@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::error::Error;
 use std::future::{Ready, ready};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use std::vec;
@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tower_service::Service;
 
-use crate::net::resolver::{Resolver, Source};
+use crate::net::resolver::Resolver;
 use crate::types::limits::refresh_wait;
 
 /// The longest wait for a TCP connection, which excludes the DNS lookup and is divided among the
@@ -25,34 +25,6 @@ use crate::types::limits::refresh_wait;
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 
 type Connected = Result<TokioIo<TcpStream>, Box<dyn Error + Send + Sync>>;
-
-/// The last addresses to which a request may open a connection.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum LastAddresses {
-    All,
-    Only(IpAddr),
-    None,
-}
-
-tokio::task_local! {
-    /// hyper passes a connector only the URL, but calls it in the request's task.
-    static ALLOWED: LastAddresses;
-}
-
-impl LastAddresses {
-    /// Runs a request that fails to connect if its host has only other last addresses.
-    pub(crate) async fn limit<T>(self, request: impl Future<Output = T>) -> T {
-        ALLOWED.scope(self, request).await
-    }
-
-    fn contains(self, address: IpAddr) -> bool {
-        match self {
-            Self::All => true,
-            Self::Only(allowed) => allowed == address,
-            Self::None => false,
-        }
-    }
-}
 
 /// The source of the addresses for a host name.
 #[derive(Debug, Clone)]
@@ -70,19 +42,13 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    async fn connect(self, uri: Uri, allowed: LastAddresses) -> Connected {
+    async fn connect(self, uri: Uri) -> Connected {
         let resolver = match &self.addresses {
             Addresses::Resolved(resolver) => resolver,
             Addresses::Fixed(address) => return self.connect_to(vec![*address], &uri).await,
         };
         let host = uri.host().unwrap_or_default();
-        let mut resolved = resolver.resolve(host, refresh_wait(self.deadline)).await?;
-        if resolved.source() == Source::LastAddress {
-            resolved.addresses.retain(|it| allowed.contains(it.ip()));
-        }
-        if resolved.addresses.is_empty() {
-            return Err("the DNS lookup has not succeeded".into());
-        }
+        let resolved = resolver.resolve(host, refresh_wait(self.deadline)).await?;
         // A last address may drop packets, so the connection does not wait for it any longer.
         let later = tokio::select! {
             biased;
@@ -111,8 +77,7 @@ impl Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let allowed = ALLOWED.try_get().unwrap_or(LastAddresses::All);
-        Box::pin(self.clone().connect(uri, allowed))
+        Box::pin(self.clone().connect(uri))
     }
 }
 

@@ -88,13 +88,6 @@ pub(crate) struct Resolved {
 }
 
 impl Resolved {
-    pub(crate) fn source(&self) -> Source {
-        match self.bypassed {
-            None => Source::Answer,
-            Some(_) => Source::LastAddress,
-        }
-    }
-
     /// Returns once a late answer lacks one of these addresses.
     pub(crate) async fn replacement(&self) -> Vec<SocketAddr> {
         if let Some(lookup) = self.bypassed.clone()

@@ -61,7 +61,7 @@ async fn client_leaves_its_cluster_only_if_no_listed_url_has_a_quorum() {
             "new",
         ),
         ("a refusal", refusal(), "new"),
-        ("an older restored node", member_of("new", 2), "new"),
+        ("a status of another cluster", member_of("new", 2), "new"),
         ("a starting node", rejected(503, "starting"), "new"),
         ("a proxy without a node", http_reply(502, ""), "new"),
         ("a web page", http_reply(200, "a page"), "new"),
@@ -86,15 +86,15 @@ async fn client_leaves_its_cluster_only_if_no_listed_url_has_a_quorum() {
     }
 }
 
-/// A newer node refuses before it applies a limit, so the URL must also lead to another node.
+/// A node refuses before it applies a limit, so the URL must also lead to another node.
 #[tokio::test]
-async fn quota_at_the_refusing_address_keeps_the_client_unless_an_older_node_has_granted() {
-    for (refused, expected) in [(refusal(), "c"), (grant_from("new", 2, 100), "new")] {
+async fn quota_at_the_refusing_address_keeps_the_client() {
+    for refused in [refusal(), grant_from("new", 2, 100)] {
         let stub = Stub::start([granted(), refused, granted_from(4, "")]).await;
         let client = running_client(Client::builder(), &[&stub]).await;
         stub.reply_to_probes([over_quota()]);
 
-        assert_eq!(lease(&client).await.unwrap().cluster(), expected);
+        assert_eq!(lease(&client).await.unwrap().cluster(), "c");
 
         assert!(!stub.named_clusters()[1..].contains(&None));
     }
