@@ -1,7 +1,7 @@
 //! Parses the requests for ids.
 //!
 //! A node's parser for the count and the key is stricter and has other error codes, so using it here
-//! would break programs written for the agent of release 0.1.0.
+//! would break the agent's HTTP callers.
 
 use std::time::Duration;
 

@@ -24,23 +24,6 @@ const TARGETS: [&str; 8] = [
     "tokio",
 ];
 
-/// The log targets of release 0.1.0 and their current names. The first matching prefix applies.
-const OLD_TARGETS: [(&str, &[&str]); 4] = [
-    (
-        "highwater::server::api",
-        &["highwater_server::frontend", "highwater_server::service"],
-    ),
-    (
-        "highwater::server::audit",
-        &["highwater_server::telemetry::audit"],
-    ),
-    (
-        "highwater::server::protection",
-        &["highwater_server::security"],
-    ),
-    ("highwater::server", &["highwater_server"]),
-];
-
 // The variants of these enums have no doc comments, which clap would add to the help.
 
 /// The format of log lines: plain text, or one JSON object per line.
@@ -110,7 +93,7 @@ impl Filter {
         // Of two directives for the same target, the later one applies.
         directives.extend(custom);
         Self {
-            directives: translate_old_targets(&directives.join(",")),
+            directives: directives.join(","),
             warning,
         }
     }
@@ -147,34 +130,4 @@ pub(super) fn start_queued(format: LogFormat, filter: &Filter) -> Result<(), Cli
     stderr::start_queue().map_err(|source| CliError::Runtime { source })?;
     start(format, filter);
     Ok(())
-}
-
-/// Rewrites the directives of a filter that name a log target of release 0.1.0.
-fn translate_old_targets(filter: &str) -> String {
-    let translate = |directive: &str| {
-        let translated = OLD_TARGETS.iter().find_map(|(old, targets)| {
-            let rest = directive.strip_prefix(old)?;
-            let directives: Vec<_> = targets.iter().map(|new| format!("{new}{rest}")).collect();
-            Some(directives.join(","))
-        });
-        translated.unwrap_or_else(|| directive.to_owned())
-    };
-    let directives: Vec<_> = filter.split(',').map(translate).collect();
-    directives.join(",")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn old_log_targets_are_translated_and_others_are_kept() {
-        assert_eq!(
-            translate_old_targets(
-                "info,highwater::server::api=debug,highwater::server::store=off,sled"
-            ),
-            "info,highwater_server::frontend=debug,highwater_server::service=debug,\
-             highwater_server::store=off,sled"
-        );
-    }
 }

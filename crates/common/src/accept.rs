@@ -12,7 +12,7 @@ pub fn wants_text(headers: &HeaderMap) -> bool {
 /// Returns whether the client prefers the media type `other` to `default`.
 ///
 /// The higher weight wins. With equal weights, `other` wins only if the header names it first:
-/// clients of release 0.1.0 rely on that order. If the client accepts neither type, `default` wins.
+/// HTTP callers rely on that order. If the client accepts neither type, `default` wins.
 #[must_use]
 pub fn prefers(headers: &HeaderMap, other: &str, default: &str) -> bool {
     // Most clients send one of these or no header, and every lease response depends on the result.

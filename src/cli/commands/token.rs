@@ -155,16 +155,7 @@ enum TokenCommand {
 #[derive(Debug, clap::Args)]
 struct CreateArgs {
     /// Token name
-    #[arg(required_unless_present = "named")]
-    name: Option<TokenName>,
-    /// Token name, as an alternative to the positional argument
-    #[arg(
-        long = "name",
-        value_name = "NAME",
-        hide = true,
-        conflicts_with = "name"
-    )]
-    named: Option<TokenName>,
+    name: TokenName,
     /// Scope to grant; repeat the flag for several scopes
     #[arg(long = "scope", value_name = "SCOPE", required = true)]
     scopes: Vec<AnyScope>,
@@ -278,9 +269,7 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
 }
 
 fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
-    let Some(name) = args.name.or(args.named) else {
-        return Err(CliError::usage("a token name is required"));
-    };
+    let name = args.name;
     let scopes = Scopes::new(args.scopes);
     let scopes = scopes.map_err(|error| CliError::usage(&error.to_string()))?;
     if let Some(path) = args.secret.out.as_ref().filter(|path| path.exists()) {

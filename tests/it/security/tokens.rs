@@ -878,7 +878,7 @@ async fn secret_is_printed_once_and_never_stored() {
     let connect = ["--url", &urls, "--token-file", admin.to_str().unwrap()];
     let run = |words: &[&str]| highwater(&[words, &connect[..]].concat());
 
-    let made = run(&["token", "create", "--name", "w", "--scope", "lease:p"]);
+    let made = run(&["token", "create", "w", "--scope", "lease:p"]);
     let secret = made.out.trim().to_owned();
     let shown = run(&["token", "show", "w", "--json"]);
     let rotated = run(&["token", "rotate", "w", "--json"]);

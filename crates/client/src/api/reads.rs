@@ -122,8 +122,7 @@ impl<'a> Reads<'a> {
         self.client.call(request).await?.parse_body(Some)
     }
 
-    /// Returns up to `limit` active sequences, closest to exhaustion first. A node before release
-    /// 0.6.0 rejects the request with `invalid_query`.
+    /// Returns up to `limit` active sequences, closest to exhaustion first.
     #[doc(hidden)]
     pub async fn closest_to_exhaustion(
         self,

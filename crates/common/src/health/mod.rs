@@ -140,7 +140,7 @@ impl<'a> Members<'a> {
     /// Returns the failure of one of these members, or `None` if it is available.
     pub fn failure(self, member: &MemberBody) -> Option<Failure> {
         let is_late = self.late.contains(&member.id);
-        // Without a leader, a node of release 0.1.0 reports neither field, so no failure is known.
+        // A field that is null shows no failure.
         let is_running = is_late || member.reachable != Some(false);
         let disk = is_running.then(|| member.disk.unwrap_or(MemberDisk::Fit));
         let Some(leader) = self.leader() else {

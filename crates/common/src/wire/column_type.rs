@@ -1,7 +1,7 @@
 //! SQL integer type names as users write them, and the largest value of each type.
 //!
 //! The public [`Column`] enum is exhaustive and has only three types. Every other type is resolved
-//! to a `max_value` where the input is parsed, so it never reaches the log or an older node.
+//! to a `max_value` where the input is parsed, so it never reaches the log.
 
 use std::str::FromStr;
 
@@ -43,14 +43,6 @@ impl ColumnType {
             Some(value) if limit < value => Err(ColumnOverflow { limit }),
             _ => Ok(max_value.unwrap_or(limit)),
         }
-    }
-
-    /// Returns the equivalent [`Column`], which nodes of every version accept.
-    pub fn as_column(self) -> Option<Column> {
-        let columns = [Column::Int4, Column::Js, Column::Int8];
-        columns
-            .into_iter()
-            .find(|column| Self::from(*column) == self)
     }
 }
 

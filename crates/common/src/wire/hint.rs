@@ -1,7 +1,7 @@
 //! The hints whose wording depends on the audience: HTTP, the command line, or Redis and SQL.
 //!
-//! A node sends the HTTP wording, and the command line looks up its own by the whole text. After
-//! rewording a hint, add its released wording to `REWORDED`. `NAME` stands for the sequence.
+//! A node sends the HTTP wording, and the command line looks up its own by the whole text.
+//! `NAME` stands for the sequence.
 //!
 //! No hint offers a command that creates a sequence. A node does not know the settings that the
 //! clients rely on, or whether the name has issued ids elsewhere.
@@ -42,7 +42,6 @@ hints! {
         ADVANCE_LESS = "check the value; if it is right and every column that stores the ids can \
             hold larger ones, first raise max_value with "
             ["PATCH /v1/sequences/NAME" => "`highwater sequence alter NAME --max-value N`"];
-        // The command lines of releases 0.3.0 and 0.4.0 offer widening only for this wording.
         WIDEN_EXHAUSTED =
             "if all clients accept ids as JSON strings, raise max_value past 2^53 - 1 "
             ["with PATCH /v1/sequences/NAME?allow_string_ids=true"
@@ -154,56 +153,9 @@ pub const EXTEND_LAYOUT: &str = "use a later since_ms or a smaller shift, or rai
 pub const RETRY_LATER: &str =
     "retry after a pause; if the error persists, check the nodes for high load or a stalled disk";
 
-/// The hints that nodes of earlier releases send, each with the hint that has replaced it.
-#[rustfmt::skip]
-const REWORDED: &[(&str, &str)] = &[
-    // Up to release 0.1.0.
-    ("GET /v1/cluster/members to see the members", LIST_MEMBERS),
-    ("GET /v1/cluster to see the members", LIST_VOTERS),
-    ("GET /v1/cluster to see who leads", CHECK_LEADER),
-    ("GET /v1/cluster to see which version the members run", MATCH_VERSION),
-    ("GET /v1/tokens to see all of them", LIST_TOKENS),
-    ("GET the sequence to see its settings, or use another name", COMPARE_SETTINGS),
-    ("revoke one with DELETE /v1/tokens/NAME", REVOKE_TOKEN),
-    ("use another sequence, or create this one again with PUT /v1/sequences/NAME", RECREATE),
-    ("remove a node that is not needed, with DELETE /v1/cluster/members/ID", REMOVE_NODE),
-    // Up to release 0.3.0.
-    ("use a larger max_value; if the name has no floor, you can instead use \
-      POST /v1/cluster/finish-restore and then import its last id", FINISH_RESTORE),
-    // Up to release 0.4.0.
-    ("check the name, or create the sequence with PUT /v1/sequences/NAME", CREATE_SEQUENCE),
-    ("lease from this sequence in a separate request first, or create it with \
-      PUT /v1/sequences/NAME", CREATE_SEPARATELY),
-    ("compare the settings with GET /v1/sequences/NAME, or use another name", COMPARE_SETTINGS),
-    ("use another sequence, or recreate this one with PUT /v1/sequences/NAME", RECREATE),
-    ("create it with that max_value, and then raise max_value with PATCH /v1/sequences/NAME, \
-      which skips the ids that the old cluster may have granted", RECREATE_THEN_WIDEN),
-    ("omit this setting, or create a new sequence with PUT /v1/sequences/NAME", OMIT_SETTING),
-    ("retire the sequence, and create it again with the new layout", OMIT_SETTING),
-    ("raise max_value with PATCH /v1/sequences/NAME", RAISE_MAX_VALUE),
-    ("lease fewer ids, or raise max_value with PATCH /v1/sequences/NAME", LEASE_FEWER),
-    ("advance to max_value or less, or first raise max_value with PATCH /v1/sequences/NAME",
-        ADVANCE_LESS),
-    ("max_value cannot be raised above 2^64 - 1; create a new sequence with \
-      PUT /v1/sequences/NAME", REPLACE_SEQUENCE),
-    ("use a larger max_value; if the name has no floor, you can instead stop its workers, restore \
-      all other sequences, use POST /v1/cluster/finish-restore and then import the highest id \
-      that was ever leased", FINISH_RESTORE),
-    ("use another name; if the name contains today's date, check the client's clock", CHECK_DATE),
-    ("raise max_value, or use a later since_ms or a smaller shift", EXTEND_LAYOUT),
-    ("retry after a pause; lease larger ranges to send fewer requests", RETRY_LATER),
-    ("retry when the node has caught up; GET /v1/cluster shows its lag", WAIT_FOR_CATCH_UP),
-    ("start or replace the unreachable voters first; GET /v1/cluster shows them", START_VOTERS),
-    // Up to release 0.9.0.
-    ("the leader is unchanged; retry when GET /v1/cluster shows another healthy voter",
-        WAIT_FOR_VOTER),
-];
-
 /// Returns the command line's wording of a node's hint, or the hint itself if it has no other. The
 /// result is empty if the hint does not apply to the command line.
 pub fn for_cli(hint: &str) -> &str {
-    let reworded = REWORDED.iter().find(|(released, _)| *released == hint);
-    let hint = reworded.map_or(hint, |(_, current)| current);
     let mut wordings = ROUTES.iter().chain(REFERENCES).chain(OPTIONS);
     let found = wordings.find(|(http, _)| *http == hint);
     found.map_or(hint, |(_, cli)| cli)
@@ -246,68 +198,5 @@ mod tests {
         assert_eq!(session(LIST_TOKENS), "highwater errors explains each code");
         assert_eq!(for_cli("an unknown hint"), "an unknown hint");
         assert_eq!(session("an unknown hint"), "an unknown hint");
-    }
-
-    #[test]
-    fn hint_of_an_earlier_release_gets_the_current_wording() {
-        assert_eq!(
-            for_cli("GET /v1/cluster to see who leads"),
-            "check the current leader with `highwater cluster status`"
-        );
-        assert_eq!(
-            for_cli("use another sequence, or recreate this one with PUT /v1/sequences/NAME"),
-            for_cli(RECREATE)
-        );
-    }
-
-    // The command line of release 0.2.0 replaces these parts with commands and flags. It offers
-    // widening if the hint contains `allow_string_ids`, and omits a hint with `/openapi.json`.
-    #[test]
-    fn hints_keep_the_parts_that_release_0_2_0_reads() {
-        for (hint, part) in [
-            (COMPARE_SETTINGS, "GET /v1/sequences/NAME"),
-            (SHOW_MARK, "GET /v1/sequences/NAME"),
-            (RAISE_MAX_LEASE, "max_lease with PATCH /v1/sequences/NAME"),
-            (RAISE_MAX_VALUE, "max_value with PATCH /v1/sequences/NAME"),
-            (LEASE_FEWER, "max_value with PATCH /v1/sequences/NAME"),
-            (ADVANCE_LESS, "max_value with PATCH /v1/sequences/NAME"),
-            (
-                WIDEN_EXHAUSTED,
-                "PATCH /v1/sequences/NAME?allow_string_ids=true",
-            ),
-            (LIST_TOKENS, "GET /v1/tokens"),
-            (USE_TOKEN_NAME, "GET /v1/tokens"),
-            (USE_CURRENT_TOKEN, "GET /v1/tokens"),
-            (USE_SCOPED_TOKEN, "PUT /v1/tokens/NAME"),
-            (ROTATE_TOKEN, "rotate it with PUT /v1/tokens/NAME"),
-            (REVOKE_TOKEN, "DELETE /v1/tokens/NAME"),
-            (RAISE_SEQUENCE_LIMIT, "PUT /v1/tokens/NAME/sequence-limit"),
-            (WAIT_FOR_QUOTA, "GET /v1/tokens"),
-            (FIT_QUOTA, "GET /v1/tokens"),
-            (WAIT_UNTIL_READY, "when GET /readyz returns 200"),
-            (CHECK_QUORUM, "GET /v1/cluster"),
-            (OPEN_PEER_PORT, "GET /v1/cluster"),
-            (FREE_DISK_SPACE, "GET /v1/cluster"),
-            (LIST_VOTERS, "GET /v1/cluster"),
-            (LIST_MEMBERS, "GET /v1/cluster/members"),
-            (CHECK_LEADER, "GET /v1/cluster"),
-            (WAIT_FOR_VOTER, "GET /v1/cluster"),
-            (WAIT_FOR_CATCH_UP, "GET /v1/cluster"),
-            (START_VOTERS, "GET /v1/cluster"),
-            (START_NODES, "GET /v1/cluster"),
-            (REMOVE_NODE, "DELETE /v1/cluster/members/ID"),
-            (FINISH_UPGRADE, "GET /v1/cluster"),
-            (MATCH_VERSION, "GET /v1/cluster"),
-            (LIST_ENDPOINTS, "/openapi.json"),
-            (DESCRIBE_QUERY, "/openapi.json"),
-            (DESCRIBE_BODY, "/openapi.json"),
-            (WIDEN, "?allow_string_ids=true"),
-            (RETRY_WITH_KEY, "Idempotency-Key"),
-            (USE_NEW_KEY, "Idempotency-Key"),
-            (USE_FEWER_KEYS, "Idempotency-Key"),
-            (CORRECT_KEY, "Idempotency-Key"),
-        ] {
-            assert!(hint.contains(part), "{hint:?} lacks {part:?}");
-        }
     }
 }

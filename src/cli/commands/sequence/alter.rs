@@ -47,10 +47,10 @@ struct Alterations {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
-    let (max_value, column) = column::limit(args.settings.max_value, args.settings.column)?;
+    let max_value = column::limit(args.settings.max_value, args.settings.column)?;
     let body = AlterBody {
         max_value,
-        column,
+        column: None,
         cache: args.settings.cache.map(Number::from),
         max_lease: args.settings.max_lease.map(Number::from),
         ..AlterBody::default()

@@ -238,12 +238,12 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
 }
 
 fn create(args: &Create, output: &Output) -> Result<(), CliError> {
-    let (max_value, column) = column::limit(args.max_value, args.column)?;
+    let max_value = column::limit(args.max_value, args.column)?;
     let settings = CreateBody {
         start: args.start.map(Number::from),
         increment: args.increment.map(Number::from),
         max_value,
-        column,
+        column: None,
         cache: args.cache.map(Number::from),
         max_lease: args.max_lease.map(Number::from),
     };

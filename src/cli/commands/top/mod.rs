@@ -17,8 +17,7 @@ use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::exhaustion::Outlook;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
-    ClusterStatusBody, HealthProblemKind, HealthVerdict, MemberBody, ProblemCode,
-    SequenceStatusBody,
+    ClusterStatusBody, HealthProblemKind, HealthVerdict, MemberBody, SequenceStatusBody,
 };
 use highwater_harness::interrupted;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -46,9 +45,6 @@ Each node also serves a status page at its API address.";
 
 /// The largest page size that nodes accept.
 const PAGE: NonZeroU32 = NonZeroU32::new(1_000).unwrap();
-/// Interval between queries for sequences near exhaustion, which make a node scan all sequences.
-/// Used only if the node cannot rank them.
-const NEAR_END_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of sequences kept. More than a screen has lines.
 const SHOWN_MAX: usize = 100;
 /// Number of load samples kept. More than a chart has columns.
@@ -94,21 +90,14 @@ struct Sample {
 struct Poller {
     client: Client,
     prefix: Option<SequenceName>,
-    /// The sequences near exhaustion and when they were fetched. Used only if the node cannot rank
-    /// them.
-    near_end: (Vec<SequenceStatusBody>, Option<Instant>),
 }
 
 impl Poller {
     fn new(client: Client, prefix: Option<SequenceName>) -> Self {
-        Self {
-            client,
-            prefix,
-            near_end: (Vec::new(), None),
-        }
+        Self { client, prefix }
     }
 
-    async fn sample(&mut self) -> Result<Sample, ClientError> {
+    async fn sample(&self) -> Result<Sample, ClientError> {
         // Use local reads, so that the display also works without a leader.
         let reads = self.client.reads(Consistency::Local);
         let page = ListQuery {
@@ -131,40 +120,15 @@ impl Poller {
         }
         let mut known = Vec::new();
         if listed.next.is_some() {
-            known = self.closest_to_exhaustion(page).await?;
+            known = reads
+                .closest_to_exhaustion(self.prefix.as_ref(), SHOWN_MAX)
+                .await?;
         }
         known.extend(listed.sequences);
         Ok(Sample {
             status,
             sequences: sort_by_exhaustion(known.into_iter(), self.prefix.as_ref()),
         })
-    }
-
-    /// Returns the node's ranking of all sequences that match `page`. A node before release 0.6.0
-    /// has none, and can only list those that are near exhaustion.
-    async fn closest_to_exhaustion(
-        &mut self,
-        page: ListQuery,
-    ) -> Result<Vec<SequenceStatusBody>, ClientError> {
-        let reads = self.client.reads(Consistency::Local);
-        match reads
-            .closest_to_exhaustion(page.prefix.as_ref(), SHOWN_MAX)
-            .await
-        {
-            Err(ClientError::Refused { problem })
-                if ProblemCode::of(&problem) == Some(ProblemCode::InvalidQuery) => {}
-            ranked => return ranked,
-        }
-        let (near_end, since) = &mut self.near_end;
-        if since.is_none_or(|since| since.elapsed() >= NEAR_END_INTERVAL) {
-            let query = ListQuery {
-                near_end: true,
-                ..page
-            };
-            *near_end = reads.list_statuses(&query).await?.sequences;
-            *since = Some(Instant::now());
-        }
-        Ok(near_end.clone())
     }
 }
 
@@ -233,7 +197,7 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
 
 impl Args {
     /// Prints samples as JSON until standard output is closed.
-    async fn print(&self, mut poller: Poller, output: &Output) -> Result<(), CliError> {
+    async fn print(&self, poller: Poller, output: &Output) -> Result<(), CliError> {
         let mut warning = MismatchWarning::new(self.connect.pin(), output);
         loop {
             let next = Instant::now() + self.interval;
@@ -314,7 +278,7 @@ impl Dashboard {
     }
 }
 
-async fn poll_loop(mut poller: Poller, interval: Duration, updates: &Sender<Dashboard>) {
+async fn poll_loop(poller: Poller, interval: Duration, updates: &Sender<Dashboard>) {
     let mut has_members = false;
     loop {
         let next = Instant::now() + interval;
