@@ -180,6 +180,7 @@ impl CliError {
             }
             Self::SeveralLearners { .. }
             | Self::NoLeader
+            | Self::OutdatedNode(_)
             | Self::NotPruned { .. }
             | Self::Undecided { .. }
             | Self::Nodes(_)

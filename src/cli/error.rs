@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use highwater_client::{BuildError, ClientError, Setback};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome};
+use highwater_common::wire::{OutdatedNode, Problem, ProblemCode, ProblemOutcome};
 use highwater_harness::HarnessError;
 use highwater_history::CheckError;
 use highwater_server::config::ConfigError;
@@ -138,6 +138,8 @@ pub(super) enum CliError {
         "the cluster has no leader; `highwater status` shows which nodes are unreachable; see {QUORUM_RUNBOOK}"
     )]
     NoLeader,
+    #[error(transparent)]
+    OutdatedNode(#[from] OutdatedNode),
     /// There is no learner to promote.
     #[error("the cluster has no learner to promote; {NO_LEARNER}")]
     NoLearner,
@@ -302,7 +304,9 @@ impl CliError {
             Self::NoMember { .. } | Self::NoCode { .. } => Exit::NotFound,
             Self::Shard { exit, .. } => *exit,
             Self::NotReady { .. } => Exit::TimedOut,
-            Self::NoAnswer { .. } | Self::NoLeader | Self::NoLearner => Exit::Unavailable,
+            Self::NoAnswer { .. } | Self::NoLeader | Self::OutdatedNode(_) | Self::NoLearner => {
+                Exit::Unavailable
+            }
             Self::Harness(_)
             | Self::Check(CheckError::Aside { .. })
             | Self::Output { .. }
@@ -360,6 +364,7 @@ impl CliError {
             Self::NoAnswer { .. } => "unavailable",
             Self::NotPruned { .. } => "not_pruned",
             Self::NoLeader => "no_leader",
+            Self::OutdatedNode(_) => ProblemCode::OlderNode.name(),
             Self::NoLearner => "no_learner",
             Self::SeveralLearners { .. } => "several_learners",
             Self::Exists { .. } | Self::ForeignBackup { .. } => "file_exists",

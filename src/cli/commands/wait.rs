@@ -96,7 +96,7 @@ impl Args {
                     CliError::NotReady {
                         within,
                         missing,
-                        runbook: runbook(&status.health()),
+                        runbook: runbook(status.health()?),
                     }
                 }
                 Err(ClientError::Unavailable { last, .. } | ClientError::Unknown { last, .. }) => {

@@ -62,11 +62,6 @@ pub(crate) async fn run(
         conversion.import(conversion.planned(), Run::Dry).await?;
     }
 
-    let mut sequences = plan.comparison.sequences.iter();
-    if let Some(sequence) = sequences.find(|sequence| sequence.decision.new_ranges().is_some()) {
-        native::require_exact_advance(client, &sequence.group.name).await?;
-    }
-
     let linker = Linker::new(client, &options.listener, plan.new_server.as_ref()).await?;
     let lost: Vec<_> = (conversions
         .iter()

@@ -11,7 +11,6 @@
 
 use highwater_client::{Client, Consistency, Run};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{AdvancedBody, ProblemCode};
 use serde_json::json;
 
 use crate::import::existing::value;
@@ -22,7 +21,6 @@ use crate::postgres::decide::ranges::{self, Ranges};
 use crate::postgres::decide::restoration::Restoration;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::Options;
-use crate::postgres::read::sequences::has_code;
 use crate::postgres::shard::locks::Ddl;
 use crate::postgres::shard::{End, Shard};
 use crate::postgres::sql::literal;
@@ -205,43 +203,13 @@ impl Assignment<'_> {
         let to = mark.saturating_add(size).min(self.ranges.sizes.max_id);
         // A local sequence can reach the ids below the first one.
         let previous = self
-            .grant_up_to(to)
+            .client
+            .changes(Run::Real)
+            .grant_up_to(self.name, to)
             .await?
             .previous
             .map_or(0, value)
             .max(below_first);
         Ok([previous.min(to), to])
     }
-
-    async fn grant_up_to(&self, to: u64) -> Result<AdvancedBody, Error> {
-        let changes = self.client.changes(Run::Real);
-        match changes.grant_up_to(self.name, to).await {
-            // The nodes run an earlier release. `require_exact_advance` has ruled out a pending restore.
-            Err(error) if has_code(&error, ProblemCode::InvalidQuery) => {
-                Ok(changes.advance(self.name, to).await?)
-            }
-            granted => Ok(granted?),
-        }
-    }
-}
-
-/// Fails if a pending restore would skip ids after each range, as it does on nodes before release 0.9.0.
-pub(super) async fn require_exact_advance(
-    client: &Client,
-    name: &SequenceName,
-) -> Result<(), Error> {
-    let tried = client.changes(Run::Dry).grant_up_to(name, 0).await;
-    if !tried.is_err_and(|error| has_code(&error, ProblemCode::InvalidQuery)) {
-        return Ok(());
-    }
-    let restore = client.cluster_status().await?.restore;
-    if !restore.is_some_and(|restore| restore.pending) {
-        return Ok(());
-    }
-    Err(Finding::new(
-        "a restore is pending, so nodes of an earlier release would skip ids after each range",
-        "upgrade the nodes; or create the missing sequences, run `highwater cluster finish-restore`, and run \
-         the command again",
-    )
-    .into())
 }

@@ -233,7 +233,7 @@ async fn page_has_no_verdict_of_its_own() {
     page.wait_for("#health", |text| text == "Health unknown")
         .await;
     assert_eq!(page.text("#outage").await, "");
-    assert!(page.text("#problems").await.contains("older version"));
+    assert!(page.text("#problems").await.contains("Upgrade the nodes"));
     assert_eq!(page.text("#loss .answer").await, "1 node can fail");
     assert!(page.text("#members").await.contains("Leader"));
     assert_eq!(page.errors, [Value::Null; 0]);

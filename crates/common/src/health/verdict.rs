@@ -1,7 +1,6 @@
 //! The one function that decides a cluster's health.
 //!
 //! A node publishes its result in `GET /v1/cluster` and as gauges, and every report displays that.
-//! The command line calls it only for the response of a node before release 0.10.0.
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterBody, HealthBody, Number};
-use crate::health::judge;
 use crate::sequence::{SequenceName, TokenName};
 
 /// The response to `GET /v1/cluster`. Unknown values are null.
@@ -54,10 +53,24 @@ pub struct ClusterStatusBody {
 }
 
 impl ClusterStatusBody {
-    /// Returns the node's verdict. For a node that reports none, applies the same function here.
-    pub fn health(&self) -> HealthBody {
-        self.health.clone().unwrap_or_else(|| judge(self))
+    /// Returns the node's verdict.
+    ///
+    /// # Errors
+    /// [`OutdatedNode`] if the responding node is too old to report one.
+    pub fn health(&self) -> Result<&HealthBody, OutdatedNode> {
+        let node = self.cluster.node;
+        self.health.as_ref().ok_or(OutdatedNode { node })
     }
+}
+
+/// The error for a status from a node before release 0.10.0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "node {node} runs a release before 0.10.0, which this version does not support; upgrade the \
+     nodes as docs/operate/upgrade.md describes"
+)]
+pub struct OutdatedNode {
+    node: u64,
 }
 
 #[cfg(any(test, feature = "test-util"))]

@@ -24,7 +24,7 @@ mod urgency;
 
 pub use admin::{
     ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, HostWarningBody, MemberRatesBody,
-    PeerConnectionFailureBody, PeerTlsFailureBody, RestoreBody, SequenceLimitBody,
+    OutdatedNode, PeerConnectionFailureBody, PeerTlsFailureBody, RestoreBody, SequenceLimitBody,
     SetSequenceLimitBody,
 };
 pub use agent::{DiscardedBody, NextBody, ReadyBody, RemainingBody};

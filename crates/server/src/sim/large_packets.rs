@@ -181,7 +181,7 @@ fn follower_that_acknowledges_only_heartbeats_does_not_answer() {
         propose_large_entry(&mut cluster);
         cluster.run_idle_ms(REPORT_MS);
 
-        let health = status_at(&mut cluster, leader).health();
+        let health = status_at(&mut cluster, leader).health.unwrap();
         assert!(health.has(HealthProblemKind::Unreachable), "{health:?}");
         let (_, metrics) = request(&mut cluster, leader, Method::GET, "/metrics");
         let peers = cluster.board.consensus(leader).monitor.progress().peers;

@@ -40,7 +40,7 @@ fn late_replies_leave_the_cluster_healthy_and_hide_no_dead_node() {
 
             assert_eq!(status.cluster.leader, Some(leader), "{status:?}");
             assert_eq!(
-                status.health().verdict,
+                status.health().unwrap().verdict,
                 HealthVerdict::Healthy,
                 "{status:?}"
             );
@@ -59,7 +59,7 @@ fn late_replies_leave_the_cluster_healthy_and_hide_no_dead_node() {
         cluster.run_idle_ms(POLL_MS);
 
         for node in observers {
-            let health = hurried_status(&mut cluster, node).health();
+            let health = hurried_status(&mut cluster, node).health.unwrap();
 
             assert_eq!(health.verdict, HealthVerdict::Degraded, "{health:?}");
             assert!(health.has(HealthProblemKind::Unreachable), "{health:?}");

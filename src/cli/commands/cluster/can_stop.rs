@@ -2,7 +2,9 @@
 //! without node N, and whether the node could rejoin.
 
 use highwater_common::health::Members;
-use highwater_common::wire::{ClusterStatusBody, HealthProblemKind, MemberDisk, MemberRole};
+use highwater_common::wire::{
+    ClusterStatusBody, HealthBody, HealthProblemKind, MemberDisk, MemberRole,
+};
 use serde::Serialize;
 
 use crate::cli::error::Exit;
@@ -27,13 +29,13 @@ const LEARNER_WITHOUT_QUORUM: &str =
 
 impl CanStop {
     /// Decides whether `node` can be stopped. Returns `None` if it is not a member.
-    pub(super) fn of(node: u64, status: &ClusterStatusBody) -> Option<Self> {
+    pub(super) fn of(node: u64, status: &ClusterStatusBody, health: &HealthBody) -> Option<Self> {
         let member = status
             .cluster
             .members
             .iter()
             .find(|member| member.id == node)?;
-        let (can_stop, reason) = evaluate(node, status);
+        let (can_stop, reason) = evaluate(node, status, health);
         let verdict = match (can_stop, member.role) {
             (true, _) => CAN_STOP,
             (false, MemberRole::Learner) => LEARNER_WITHOUT_QUORUM,
@@ -49,8 +51,8 @@ impl CanStop {
 
     /// Rejects the stop if any peer certificate is unusable. The node needs a new connection to
     /// whichever member is the leader when it returns.
-    pub(super) fn with_tls(mut self, status: &ClusterStatusBody) -> Self {
-        let problems = messages(&status.health(), &[HealthProblemKind::TlsFailed]);
+    pub(super) fn with_tls(mut self, health: &HealthBody) -> Self {
+        let problems = messages(health, &[HealthProblemKind::TlsFailed]);
         if self.can_stop && !problems.is_empty() {
             self.can_stop = false;
             self.verdict = CANNOT_STOP;
@@ -74,10 +76,10 @@ impl CanStop {
     }
 }
 
-fn evaluate(node: u64, status: &ClusterStatusBody) -> (bool, String) {
+fn evaluate(node: u64, status: &ClusterStatusBody, health: &HealthBody) -> (bool, String) {
     let cluster = &status.cluster;
     if cluster.leader.is_none() {
-        return (false, Check::of(&status.health()).reason());
+        return (false, Check::of(health).reason());
     }
     let voters = Members::of(status).voters();
     let count = voters.count();
@@ -98,7 +100,7 @@ fn evaluate(node: u64, status: &ClusterStatusBody) -> (bool, String) {
             HealthProblemKind::HostWarning,
             HealthProblemKind::ConnectionFailed,
         ];
-        let problems = messages(&status.health(), &causes);
+        let problems = messages(health, &causes);
         return (
             false,
             format!("no connected quorum would remain; {problems}"),
@@ -115,7 +117,8 @@ fn evaluate(node: u64, status: &ClusterStatusBody) -> (bool, String) {
 #[cfg(test)]
 mod tests {
     use highwater_common::health::LAG_MAX;
-    use highwater_common::wire::{ClusterBody, MemberBody, MemberRole, PeerConnectionFailureBody};
+    use highwater_common::health::judge;
+    use highwater_common::wire::{MemberBody, MemberRole, PeerConnectionFailureBody};
 
     use super::*;
 
@@ -142,8 +145,12 @@ mod tests {
         })
     }
 
+    fn can_stop(node: u64, status: &ClusterBody) -> Option<CanStop> {
+        CanStop::of(node, status, &judge(status))
+    }
+
     fn decide(node: u64, members: Vec<MemberBody>) -> (bool, String) {
-        let decision = CanStop::of(node, &cluster(Some(1), members)).unwrap();
+        let decision = can_stop(node, &cluster(Some(1), members)).unwrap();
         (decision.can_stop, decision.text())
     }
 
@@ -191,7 +198,7 @@ mod tests {
         let mut status = cluster(Some(1), three([Some(0), Some(0), None]));
         status.late_members = vec![3];
 
-        let decisions = [2, 3].map(|node| CanStop::of(node, &status).unwrap());
+        let decisions = [2, 3].map(|node| can_stop(node, &status).unwrap());
 
         assert_eq!(
             decisions[0].text(),
@@ -215,7 +222,7 @@ mod tests {
             ..cluster(Some(1), three([Some(0), Some(0), Some(1)]))
         };
 
-        let decisions = [2, 3].map(|node| CanStop::of(node, &status).unwrap());
+        let decisions = [2, 3].map(|node| can_stop(node, &status).unwrap());
 
         assert_eq!(
             decisions[0].text(),
@@ -253,7 +260,7 @@ mod tests {
             ..cluster(Some(1), three([Some(0); 3]))
         };
 
-        let decisions = [1, 2, 3].map(|node| CanStop::of(node, &status).unwrap());
+        let decisions = [1, 2, 3].map(|node| can_stop(node, &status).unwrap());
 
         assert_eq!(
             decisions[0].text(),
@@ -277,9 +284,9 @@ mod tests {
     fn node_cannot_stop_without_leader() {
         let cluster = cluster(None, three([Some(0); 3]));
 
-        let decision = CanStop::of(2, &cluster).unwrap();
+        let decision = can_stop(2, &cluster).unwrap();
 
         assert_eq!(decision.exit(), Exit::Unavailable);
-        assert_eq!(CanStop::of(9, &cluster), None);
+        assert_eq!(can_stop(9, &cluster), None);
     }
 }

@@ -8,8 +8,8 @@ use highwater_client::ChangeStatus;
 use highwater_common::health::Members;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, FinishedRestoreBody, HealthProblemKind, HealthVerdict,
-    MemberBody, RestoreBody,
+    ClusterBody, ClusterStatusBody, FinishedRestoreBody, HealthBody, HealthProblemKind,
+    HealthVerdict, MemberBody, RestoreBody,
 };
 
 use self::can_stop::CanStop;
@@ -124,19 +124,20 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             let status = block_on(connect.unpinned_client()?.cluster_status())??;
             let pin = connect.pin();
             pin.warn_of_mismatch(&status.cluster.cluster, output);
+            let health = status.health()?;
             if *check {
-                let check = Check::of(&status.health());
+                let check = Check::of(health);
                 output.data(check.text(), &check)?;
                 return Ok(check.exit());
             }
             let Some(node) = *can_stop else {
                 let restore = status.restore.as_ref().map(restore_text);
-                let text = text(&status) + &restore.unwrap_or_default();
+                let text = text(&status, health) + &restore.unwrap_or_default();
                 output.data(text, &status)?;
                 return Ok(Exit::Ok);
             };
-            let decision = CanStop::of(node, &status).ok_or(CliError::NoMember { node })?;
-            let decision = decision.with_tls(&status);
+            let decision = CanStop::of(node, &status, health).ok_or(CliError::NoMember { node })?;
+            let decision = decision.with_tls(health);
             output.data(decision.text(), &decision)?;
             return Ok(decision.exit());
         }
@@ -215,7 +216,7 @@ fn finished_text(change: ChangeStatus, finished: &FinishedRestoreBody) -> String
     )
 }
 
-fn text(status: &ClusterStatusBody) -> String {
+fn text(status: &ClusterStatusBody, health: &HealthBody) -> String {
     let ClusterBody {
         cluster: id,
         epoch,
@@ -226,7 +227,6 @@ fn text(status: &ClusterStatusBody) -> String {
         tolerates_loss_of: _,
         feature_level,
     } = &status.cluster;
-    let health = status.health();
     let leader = match leader {
         None => "no leader".to_owned(),
         Some(_) if health.has(HealthProblemKind::QuorumLost) => "no quorum".to_owned(),
@@ -338,10 +338,10 @@ mod tests {
             feature_level: 1,
         };
 
-        let status = cluster.into();
+        let health = highwater_common::health::judge(&cluster);
 
         assert_eq!(
-            text(&status),
+            text(&cluster, &health),
             "cluster c, epoch 1, no leader, term 3, reported by node 2\n\
              unavailable: the cluster has no leader; see docs/operate/alerts.md#highwaternoleader\n\
              feature level 1 in use; node 1 has not reported a level\n\

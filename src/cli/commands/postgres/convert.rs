@@ -178,7 +178,9 @@ struct Outcome<'a> {
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let client = args.connect.client()?;
     let options = args.options()?;
-    // The lock comes first, because another run would outdate the survey.
+    // A node before release 0.10.0 could skip ids after a range, or belong to another cluster.
+    client.cluster().await?.health()?;
+    // The lock precedes the survey, because another run would outdate it.
     let _exclusion = if args.dry_run {
         None
     } else {

@@ -134,7 +134,9 @@ impl Poller {
 
 /// Returns whether the responding node has a stalled disk while the other nodes keep granting.
 fn is_responder_left_behind(status: &ClusterStatusBody) -> bool {
-    let health = status.health();
+    let Ok(health) = status.health() else {
+        return false;
+    };
     let problems = health.problems.iter();
     let mut own = problems.filter(|problem| problem.node == Some(status.cluster.node));
     own.any(|problem| problem.is(HealthProblemKind::DiskStalled))
@@ -202,6 +204,7 @@ impl Args {
         loop {
             let next = Instant::now() + self.interval;
             let sample = poller.sample().await?;
+            sample.status.health()?;
             warning.observe(&sample.status.cluster.cluster);
             if output.line(&sample)? == PipeState::Closed {
                 return Ok(());

@@ -54,7 +54,11 @@ pub(super) fn lines(
 /// Returns the lines that name the leader and show how many more nodes can fail.
 fn quorum_lines(status: &ClusterStatusBody, colours: Colours) -> [Line<'static>; 2] {
     let cluster = &status.cluster;
-    let health = status.health();
+    let Ok(health) = status.health() else {
+        let cause = format!(" Node {} runs a release before 0.10.0.", cluster.node);
+        let fix = " Upgrade the nodes: see docs/operate/upgrade.md.".to_owned();
+        return [cause, fix].map(|text| Line::styled(text, colours.alarm()));
+    };
     let count = health.voters;
     let available = health.available_voters;
     let counts = if available == health.reachable_voters {
@@ -110,7 +114,11 @@ pub(super) fn problem_lines(sample: &Sample, colours: Colours) -> Vec<Line<'stat
         .iter()
         .any(|kind| problem.is(*kind))
     };
-    let problems = sample.status.health().problems.into_iter();
+    let problems = sample
+        .status
+        .health
+        .iter()
+        .flat_map(|health| &health.problems);
     let problems = problems.filter(|problem| !is_shown(problem));
     let lines = problems.take(PROBLEMS_MAX).map(|problem| {
         let text = format!(" Warning: {}", problem.message);

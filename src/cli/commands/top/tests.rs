@@ -1,4 +1,4 @@
-use highwater_common::health::Members;
+use highwater_common::health::{Members, judge};
 use highwater_common::wire::{
     ClusterBody, HostWarningBody, MemberBody, MemberDisk, MemberRatesBody, MemberRole, Number,
     RestoreBody, SequenceBody,
@@ -75,6 +75,11 @@ fn shown(dashboard: &Dashboard) -> String {
 }
 
 fn render(dashboard: &Dashboard, width: u16) -> String {
+    // The tests change a status, so its verdict is added last.
+    let dashboard = &mut dashboard.clone();
+    if let Some(Sample { status, .. }) = &mut dashboard.sample {
+        status.health = Some(judge(status));
+    }
     let mut terminal = Terminal::new(TestBackend::new(width, 24)).unwrap();
     let draw = |frame: &mut ratatui::Frame<'_>| draw::draw(frame, dashboard, Colours::Disabled);
     terminal.draw(draw).unwrap();

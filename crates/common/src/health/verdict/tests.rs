@@ -265,12 +265,13 @@ fn cause_of_an_outage_comes_first() {
 }
 
 #[test]
-fn verdict_of_a_node_is_displayed_and_that_of_an_older_node_is_computed() {
+fn verdict_of_a_node_is_displayed_and_an_older_node_must_be_upgraded() {
     let mut status = healthy();
     begin_restore(&mut status);
-    assert_eq!(status.health().verdict, HealthVerdict::Degraded);
+    let error = status.health().unwrap_err().to_string();
+    assert!(error.contains("upgrade the nodes"), "{error}");
 
     status.health = Some(judge(&healthy()));
 
-    assert_eq!(status.health().verdict, HealthVerdict::Healthy);
+    assert_eq!(status.health().unwrap().verdict, HealthVerdict::Healthy);
 }

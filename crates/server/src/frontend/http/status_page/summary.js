@@ -43,7 +43,7 @@ export function outage({ health, node }) {
 // Returns one sentence for each problem except the cause of an outage, or "" if there is none.
 export function problems({ health, node }) {
     if (!health) {
-        return `Node ${node} runs an older version, which does not report the cluster's health. Run: highwater status --check`;
+        return `Node ${node} runs a release before 0.10.0. Upgrade the nodes.`;
     }
     return sentences(health.problems.slice(health.verdict === "unavailable" ? 1 : 0)).join(" ");
 }
