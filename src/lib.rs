@@ -32,7 +32,7 @@ pub mod wire;
 
 pub use highwater_common::secrets::{SecretError, TokenSecret, TokenSecretError};
 pub use highwater_common::sequence::{
-    AnyScope, IMPORT_PARTS_MAX, IdForm, NAME_LENGTH_MAX, NUMBER_SAFE_MAX, NameError, Range,
-    RangeCount, RangeError, Scope, ScopeError, Scopes, ScopesError, SequenceName, Settings,
-    SettingsError, TimeLayout, TimeLayoutError, TokenLimits, TokenName, TokenNameError,
+    IMPORT_PARTS_MAX, IdForm, NAME_LENGTH_MAX, NUMBER_SAFE_MAX, NameError, Range, RangeCount,
+    RangeError, Scope, ScopeError, Scopes, ScopesError, SequenceName, Settings, SettingsError,
+    TimeLayout, TimeLayoutError, TokenLimits, TokenName, TokenNameError,
 };

@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn level_4_command_and_scope_match_golden_bytes() {
-        use highwater_common::sequence::{AnyScope, Scopes};
+        use highwater_common::sequence::{Scope, Scopes};
 
         let widen = Command::Widen {
             sequence: "w".parse().unwrap(),
@@ -296,7 +296,7 @@ mod tests {
                 ..Changes::default()
             },
         };
-        let scopes = Scopes::new(vec![AnyScope::Backup]).unwrap();
+        let scopes = Scopes::new(vec![Scope::Backup]).unwrap();
 
         let golden = "13000000 0100000000000000 77 00 00 01ffffffffffffffff 00 00 \
                       0100000000000000 0600000000000000 6261636b7570";

@@ -10,7 +10,7 @@ use clap::Subcommand;
 use highwater_client::{BuildError, Client};
 use highwater_common::clock::unix_ms;
 use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
-use highwater_common::sequence::{AnyScope, Scopes, TokenLimits, TokenName};
+use highwater_common::sequence::{Scope, Scopes, TokenLimits, TokenName};
 use highwater_common::wire::{ProblemOutcome, PutTokenBody, TokenBody, TokensBody};
 use highwater_server::table::TokenHash;
 use serde::Serialize;
@@ -158,7 +158,7 @@ struct CreateArgs {
     name: TokenName,
     /// Scope to grant; repeat the flag for several scopes
     #[arg(long = "scope", value_name = "SCOPE", required = true)]
-    scopes: Vec<AnyScope>,
+    scopes: Vec<Scope>,
     /// Maximum requests per second on each node
     #[arg(long, value_name = "N")]
     requests_per_second: Option<NonZeroU32>,

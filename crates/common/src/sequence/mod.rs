@@ -13,9 +13,7 @@ pub use name::{NAME_LENGTH_MAX, NameError, SequenceName};
 pub use range::{Range, RangeCount, RangeError};
 pub use settings::{IdForm, NUMBER_SAFE_MAX, Settings, SettingsError};
 pub use time::{TimeLayout, TimeLayoutError};
-pub use token::{
-    AnyScope, Scope, ScopeError, Scopes, ScopesError, TokenLimits, TokenName, TokenNameError,
-};
+pub use token::{Scope, ScopeError, Scopes, ScopesError, TokenLimits, TokenName, TokenNameError};
 
 /// The maximum number of sequences in one import. With the longest names they fill half a batch and
 /// fit in one request body.

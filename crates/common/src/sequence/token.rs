@@ -4,8 +4,7 @@ use std::fmt;
 use std::num::{NonZeroU32, NonZeroU64};
 use std::str::FromStr;
 
-use serde::de::Error as _;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
 use super::{NameError, SequenceName};
@@ -16,8 +15,6 @@ const TOKEN_NAME_LENGTH_MAX: usize = 64;
 /// The maximum number of scopes per token, enough for the sequences of one application.
 /// Test: `token_has_1_to_16_scopes`.
 const SCOPES_MAX: usize = 16;
-/// The text of [`AnyScope::Backup`].
-const BACKUP: &str = "backup";
 
 /// A valid token name: `[A-Za-z0-9][A-Za-z0-9._-]{0,63}`. The name is not secret.
 ///
@@ -91,8 +88,8 @@ pub struct TokenNameError {
     text: String,
 }
 
-/// A permission of a token, written as `read`, `lease:photos`, `lease:photos*` or `admin`.
-/// [`AnyScope`] also covers the `backup` scope.
+/// A permission of a token, written as `read`, `lease:photos`, `lease:photos*`, `backup` or
+/// `admin`.
 ///
 /// ```
 /// # mod highwater { pub use highwater_common::{secrets::*, sequence::*, wire}; }
@@ -115,6 +112,8 @@ pub enum Scope {
     LeasePrefix(Option<SequenceName>),
     /// Allows everything.
     Admin,
+    /// Allows taking backups.
+    Backup,
 }
 
 impl Scope {
@@ -122,7 +121,7 @@ impl Scope {
     #[must_use]
     pub fn leases(&self, sequence: &SequenceName) -> bool {
         match self {
-            Self::Read => false,
+            Self::Read | Self::Backup => false,
             Self::Lease(name) => name == sequence,
             Self::LeasePrefix(None) | Self::Admin => true,
             Self::LeasePrefix(Some(prefix)) => sequence.as_str().starts_with(prefix.as_str()),
@@ -136,6 +135,7 @@ impl FromStr for Scope {
     fn from_str(text: &str) -> Result<Self, ScopeError> {
         match text {
             "read" => return Ok(Self::Read),
+            "backup" => return Ok(Self::Backup),
             "admin" => return Ok(Self::Admin),
             "lease:*" => return Ok(Self::LeasePrefix(None)),
             _ => {}
@@ -174,69 +174,8 @@ impl fmt::Display for Scope {
             Self::LeasePrefix(None) => f.write_str("lease:*"),
             Self::LeasePrefix(Some(prefix)) => write!(f, "lease:{prefix}*"),
             Self::Admin => f.write_str("admin"),
+            Self::Backup => f.write_str("backup"),
         }
-    }
-}
-
-/// A [`Scope`], or a scope that was added after release 0.1.0. [`Scope`] is exhaustive, so it
-/// cannot gain variants.
-///
-/// ```
-/// # mod highwater { pub use highwater_common::{secrets::*, sequence::*, wire}; }
-/// use highwater::{AnyScope, Scopes};
-///
-/// let scopes = Scopes::new(vec![AnyScope::Backup])?;
-/// assert!(scopes.back_up() && !scopes.read());
-/// # Ok::<(), highwater::ScopesError>(())
-/// ```
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-#[non_exhaustive]
-pub enum AnyScope {
-    /// A scope that every release supports.
-    Basic(Scope),
-    /// Allows taking backups. Written as `backup`.
-    Backup,
-}
-
-impl FromStr for AnyScope {
-    type Err = ScopeError;
-
-    fn from_str(text: &str) -> Result<Self, ScopeError> {
-        match text {
-            BACKUP => Ok(Self::Backup),
-            _ => text.parse().map(Self::Basic),
-        }
-    }
-}
-
-impl TryFrom<String> for AnyScope {
-    type Error = ScopeError;
-
-    fn try_from(text: String) -> Result<Self, ScopeError> {
-        text.parse()
-    }
-}
-
-impl From<AnyScope> for String {
-    fn from(scope: AnyScope) -> Self {
-        scope.to_string()
-    }
-}
-
-impl fmt::Display for AnyScope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Basic(scope) => scope.fmt(f),
-            Self::Backup => f.write_str(BACKUP),
-        }
-    }
-}
-
-fn scope_advice(text: &str) -> &'static str {
-    match text {
-        BACKUP => "parse it as AnyScope, because Scope cannot represent it",
-        _ => "expected read, lease:NAME, lease:PREFIX*, backup or admin",
     }
 }
 
@@ -244,7 +183,7 @@ fn scope_advice(text: &str) -> &'static str {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScopeError {
     /// The string is not one of the known forms.
-    #[error("invalid scope {text:?}: {}", scope_advice(text))]
+    #[error("invalid scope {text:?}: expected read, lease:NAME, lease:PREFIX*, backup or admin")]
     Unknown {
         /// The rejected string.
         text: String,
@@ -255,64 +194,49 @@ pub enum ScopeError {
 }
 
 /// The 1 to 16 scopes of a token. An operation is allowed if any of them allows it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Scopes {
-    basic: Vec<Scope>,
-    has_backup: bool,
-}
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "Vec<Scope>", into = "Vec<Scope>")]
+pub struct Scopes(Vec<Scope>);
 
 impl Scopes {
     /// Creates the scopes of a token.
     ///
     /// # Errors
     /// Returns [`ScopesError`] unless there are 1 to 16 scopes.
-    // A second `TryFrom<Vec<_>>` would break callers that let the compiler infer `Scope`.
-    pub fn new(scopes: Vec<AnyScope>) -> Result<Self, ScopesError> {
+    pub fn new(mut scopes: Vec<Scope>) -> Result<Self, ScopesError> {
         let found = scopes.len();
         if !(1..=SCOPES_MAX).contains(&found) {
             return Err(ScopesError { found });
         }
-        let has_backup = scopes.contains(&AnyScope::Backup);
-        let basic = scopes.into_iter().filter_map(|scope| match scope {
-            AnyScope::Basic(scope) => Some(scope),
-            AnyScope::Backup => None,
-        });
-        Ok(Self {
-            basic: basic.collect(),
-            has_backup,
-        })
+        // Tokens are stored and hashed with `backup` once and last.
+        scopes.retain(|scope| *scope != Scope::Backup);
+        if scopes.len() < found {
+            scopes.push(Scope::Backup);
+        }
+        Ok(Self(scopes))
     }
 
-    /// Iterates over the scopes other than `backup`, in the order in which they were given.
+    /// Iterates over the scopes in the order in which they were given, but with `backup` last.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &Scope> {
-        self.basic.iter()
-    }
-
-    /// Returns all scopes: those of [`Scopes::iter`], followed by `backup` if it is present.
-    #[must_use]
-    pub fn all(&self) -> Vec<AnyScope> {
-        let basic = self.iter().cloned().map(AnyScope::Basic);
-        basic
-            .chain(self.has_backup.then_some(AnyScope::Backup))
-            .collect()
+        self.0.iter()
     }
 
     /// Returns whether the scopes allow taking a backup.
     #[must_use]
     pub fn back_up(&self) -> bool {
-        self.has_backup || self.administer()
+        self.0.contains(&Scope::Backup) || self.administer()
     }
 
     /// Returns whether the scopes allow everything.
     #[must_use]
     pub fn administer(&self) -> bool {
-        self.basic.contains(&Scope::Admin)
+        self.0.contains(&Scope::Admin)
     }
 
     /// Returns whether the scopes allow reading everything except backups and tokens.
     #[must_use]
     pub fn read(&self) -> bool {
-        self.administer() || self.basic.contains(&Scope::Read)
+        self.administer() || self.0.contains(&Scope::Read)
     }
 
     /// Returns whether the scopes allow leasing from `sequence`.
@@ -324,10 +248,7 @@ impl Scopes {
 
 impl From<Scope> for Scopes {
     fn from(scope: Scope) -> Self {
-        Self {
-            basic: vec![scope],
-            has_backup: false,
-        }
+        Self(vec![scope])
     }
 }
 
@@ -335,32 +256,19 @@ impl TryFrom<Vec<Scope>> for Scopes {
     type Error = ScopesError;
 
     fn try_from(scopes: Vec<Scope>) -> Result<Self, ScopesError> {
-        Self::new(scopes.into_iter().map(AnyScope::Basic).collect())
+        Self::new(scopes)
     }
 }
 
-/// Omits the `backup` scope. [`Scopes::all`] includes it.
 impl From<Scopes> for Vec<Scope> {
     fn from(scopes: Scopes) -> Self {
-        scopes.basic
-    }
-}
-
-impl Serialize for Scopes {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.all().serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Scopes {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::new(Vec::deserialize(deserializer)?).map_err(D::Error::custom)
+        scopes.0
     }
 }
 
 impl fmt::Display for Scopes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scopes: Vec<String> = self.all().iter().map(ToString::to_string).collect();
+        let scopes: Vec<String> = self.iter().map(ToString::to_string).collect();
         f.write_str(&scopes.join(" "))
     }
 }
@@ -400,17 +308,20 @@ mod tests {
 
     #[test]
     fn scopes_round_trip_and_invalid_ones_are_rejected() {
-        for text in ["read", "admin", "lease:*", "lease:photos", "lease:photos.*"] {
+        for text in [
+            "read",
+            "admin",
+            "backup",
+            "lease:*",
+            "lease:photos",
+            "lease:photos.*",
+        ] {
             assert_eq!(text.parse::<Scope>().unwrap().to_string(), text);
         }
         for (text, error) in [
             (
                 "write",
                 "invalid scope \"write\": expected read, lease:NAME, lease:PREFIX*, backup or admin",
-            ),
-            (
-                "backup",
-                "invalid scope \"backup\": parse it as AnyScope, because Scope cannot represent it",
             ),
             (
                 "lease:a/b",
@@ -482,7 +393,7 @@ mod tests {
         let json = serde_json::to_string(&parsed).unwrap();
         assert_eq!(json, r#"["read","backup"]"#);
         assert_eq!(parsed.to_string(), "read backup");
-        assert_eq!(Vec::from(parsed), [Scope::Read]);
+        assert_eq!(Vec::from(parsed), [Scope::Read, Scope::Backup]);
     }
 
     #[test]

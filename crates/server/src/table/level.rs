@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use highwater_common::sequence::AnyScope;
+use highwater_common::sequence::Scope;
 use serde::{Deserialize, Serialize};
 
 use super::{Command, TokenChange};
@@ -99,7 +99,7 @@ impl Command {
             | Self::RaiseLevel { .. } => FeatureLevel::FIRST,
             Self::Import { .. } => FeatureLevel::IMPORTS,
             Self::Token(TokenChange::Create { scopes, .. })
-                if scopes.all().contains(&AnyScope::Backup) =>
+                if scopes.iter().any(|scope| *scope == Scope::Backup) =>
             {
                 FeatureLevel::BACKUP_SCOPE
             }
