@@ -8,7 +8,7 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use highwater_client::{ClientError, FenceReason, NextError, Setback};
-use highwater_common::wire::{Problem, ProblemBody, ProblemCode, ProblemFacts, ProblemOutcome};
+use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome};
 use highwater_server::cross_site::{CROSS_SITE_HINT, CrossSite};
 
 use super::api::IDS_MAX;
@@ -158,11 +158,8 @@ impl IntoResponse for RequestError {
     }
 }
 
-/// Encodes a problem. A `ClientError` lacks the node's facts, so they come from the text.
 pub(super) fn problem_body(problem: &Problem) -> Body {
-    let facts = ProblemFacts::default().or_parse(problem);
-    let problem = problem.clone();
-    Body::from(serde_json::to_vec(&ProblemBody { problem, facts }).unwrap_or_default())
+    Body::from(serde_json::to_vec(problem).unwrap_or_default())
 }
 
 /// Returns the error for a count above `IDS_MAX`.

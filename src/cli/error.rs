@@ -501,6 +501,9 @@ mod tests {
                 retryable: false,
                 request_id: String::new(),
                 hint: String::new(),
+                ids_per_second: None,
+                lease_max: None,
+                waiting_for_cluster: false,
             };
 
             assert_eq!(problem_exit(&problem).code(), exit, "{code}");

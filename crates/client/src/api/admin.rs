@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use highwater_common::sequence::TokenName;
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, ProblemFacts,
-    SequenceLimitBody, SetSequenceLimitBody,
+    ClusterBody, ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, SequenceLimitBody,
+    SetSequenceLimitBody,
 };
 use reqwest::Method;
 use tokio::time::timeout;
@@ -51,15 +51,11 @@ impl Client {
         response.parse_body(|status: ClusterBody| Some(status.cluster))
     }
 
-    /// Requests [`Client::cluster_status`] once, and stores the facts of an error response.
+    /// Requests [`Client::cluster_status`] once.
     #[doc(hidden)]
-    pub async fn probe_cluster_status(
-        &self,
-        facts: &mut ProblemFacts,
-    ) -> Result<ClusterStatusBody, ClientError> {
+    pub async fn probe_cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
-        let response = self.call_with_facts(request.without_retries(), facts);
-        response.await?.parse_body(Some)
+        self.call(request.without_retries()).await?.parse_body(Some)
     }
 
     /// Lets a restored cluster grant ids without a majority of its listed hosts.

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use highwater_common::wire::{ClusterBody, ProblemFacts};
+use highwater_common::wire::ClusterBody;
 use reqwest::Method;
 use tokio::time::Instant;
 
@@ -72,8 +72,7 @@ impl Client {
             kind: AttemptKind::Lone,
             deadline: Instant::now() + self.deadline.min(PROBE_TIME),
         };
-        let facts = &mut ProblemFacts::default();
-        match self.send_attempt(&attempt, facts).await.outcome {
+        match self.send_attempt(&attempt).await.outcome {
             AttemptOutcome::Success(response) => response.node_id() == Some(cluster.node),
             _ => false,
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{
-    GrantsBody, IdempotencyKey, LeaseBody, LeasePartBody, ProblemCode, ProblemFacts, Urgency,
+    GrantsBody, IdempotencyKey, LeaseBody, LeasePartBody, ProblemCode, Urgency,
 };
 use reqwest::Method;
 
@@ -36,7 +36,6 @@ enum Purpose<'a> {
         urgency: Urgency,
         /// The highest id that the handle has been granted.
         highest: Option<u64>,
-        facts: &'a mut ProblemFacts,
         last_error: &'a LastErrorResponse,
     },
 }
@@ -103,20 +102,18 @@ impl Client {
     }
 
     /// Leases a range above `highest` for a handle. Returns a rate quota as
-    /// [`ClientError::Refused`] if a smaller lease would help. Stores the quota's limit in `facts`.
+    /// [`ClientError::Refused`] if a smaller lease would help.
     pub(crate) async fn lease_for_refill(
         &self,
         sequence: &SequenceName,
         count: RangeCount,
         urgency: Urgency,
         highest: Option<u64>,
-        facts: &mut ProblemFacts,
         last_error: &LastErrorResponse,
     ) -> Result<Grant, ClientError> {
         let purpose = Purpose::Refill {
             urgency,
             highest,
-            facts,
             last_error,
         };
         let (grant, _is_replay) = self.send_lease(sequence, count, purpose).await?;
@@ -145,22 +142,19 @@ impl Client {
             _ => post(Effect::Keyed).with_key(IdempotencyKey::random()),
         };
         let has_callers_key = matches!(purpose, Purpose::Keyed(_));
-        let (request, previous_highest, facts) = match purpose {
+        let (request, previous_highest) = match purpose {
             // The fence may have forgotten the sequence of an idle handle.
             Purpose::Refill {
                 urgency,
                 highest,
-                facts,
                 last_error,
             } => {
                 let request = request.for_refill(count, urgency, last_error.clone());
-                (request, known.highest.max(highest), facts)
+                (request, known.highest.max(highest))
             }
-            Purpose::Range | Purpose::Keyed(_) => {
-                (request, known.highest, &mut ProblemFacts::default())
-            }
+            Purpose::Range | Purpose::Keyed(_) => (request, known.highest),
         };
-        let response = self.call_with_facts(request, facts).await;
+        let response = self.call(request).await;
         let response = response.map_err(|mut error| {
             // A cluster never forgets a name, so this response comes from another cluster.
             let code = error.problem().map(|problem| problem.code.as_str());

@@ -9,9 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use highwater_common::connection::ConnectionFailure;
-use highwater_common::wire::{
-    CLUSTER_HEADER, HEDGED_HEADER, KEY_HEADER, OPTIONAL_HEADER, ProblemFacts,
-};
+use highwater_common::wire::{CLUSTER_HEADER, HEDGED_HEADER, KEY_HEADER, OPTIONAL_HEADER};
 use hyper_util::client::legacy::connect::CaptureConnection;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::{Instant, timeout_at};
@@ -54,13 +52,9 @@ pub(crate) struct Reply {
 }
 
 impl Client {
-    /// Sends the attempt, and stores the facts of an error response in `facts`. The node's timeout
-    /// is shorter than the client's, so that the node's own error arrives before the deadline.
-    pub(crate) async fn send_attempt(
-        &self,
-        attempt: &Attempt<'_>,
-        facts: &mut ProblemFacts,
-    ) -> Reply {
+    /// Sends the attempt. The node's timeout is shorter than the client's, so that the node's own
+    /// error arrives before the deadline.
+    pub(crate) async fn send_attempt(&self, attempt: &Attempt<'_>) -> Reply {
         let resolver = &self.shared().resolver;
         let host = attempt.node.host();
         if attempt.cluster.is_none() && self.own_cluster().is_none() {
@@ -68,7 +62,7 @@ impl Client {
         }
         let replacements = resolver.replacements();
         let mut outcome = match self.state().connections() {
-            Ok(connections) => self.exchange(&connections, attempt, facts).await,
+            Ok(connections) => self.exchange(&connections, attempt).await,
             Err(error) => AttemptOutcome::not_connected(error.to_string()),
         };
         let source = resolver.source(host, replacements);
@@ -83,10 +77,9 @@ impl Client {
         &self,
         address: SocketAddr,
         attempt: &Attempt<'_>,
-        facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
         match Connections::to_address(address, self.deadline, &self.shared().security) {
-            Ok(connections) => self.exchange(&connections, attempt, facts).await,
+            Ok(connections) => self.exchange(&connections, attempt).await,
             Err(error) => AttemptOutcome::not_connected(error.to_string()),
         }
     }
@@ -126,12 +119,7 @@ impl Client {
     }
 
     /// Sends the attempt once, over one of these connections.
-    async fn exchange(
-        &self,
-        connections: &Connections,
-        attempt: &Attempt<'_>,
-        facts: &mut ProblemFacts,
-    ) -> AttemptOutcome {
+    async fn exchange(&self, connections: &Connections, attempt: &Attempt<'_>) -> AttemptOutcome {
         let &Attempt { request, node, .. } = attempt;
         let left = attempt.deadline.saturating_duration_since(Instant::now());
         let margin = MARGIN_MAX.min(left / 5);
@@ -171,7 +159,7 @@ impl Client {
                 .transport
                 .send(builder, connections, &mut connection)
                 .await;
-            classify_response(response, node, request.effect, request.response_mode, facts).await
+            classify_response(response, node, request.effect, request.response_mode).await
         };
         // Dropping an unfinished exchange closes its connection.
         let outcome = timeout_at(attempt.deadline, exchange).await;

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, SequenceName};
-use highwater_common::wire::{IdempotencyKey, Problem, ProblemCode, ProblemFacts, Urgency};
+use highwater_common::wire::{IdempotencyKey, Problem, ProblemCode, Urgency};
 use reqwest::Method;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -208,7 +208,7 @@ impl Request {
 
     /// Returns whether all attempts of this rejected lease are too large, and the caller can
     /// replace it with a smaller one.
-    pub(crate) fn is_too_large(&self, problem: &Problem, facts: ProblemFacts) -> bool {
+    pub(crate) fn is_too_large(&self, problem: &Problem) -> bool {
         if self.shrinkable_count().is_none() {
             return false;
         }
@@ -216,7 +216,7 @@ impl Request {
         if problem.code == ProblemCode::Exhausted.name() {
             return self.key.is_some();
         }
-        facts.lease_max.is_some() || problem.code == ProblemCode::InvalidCount.name()
+        problem.lease_max.is_some() || problem.code == ProblemCode::InvalidCount.name()
     }
 
     /// Returns whether only a handle's reserve needs this request.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use highwater_common::wire::{Problem, ProblemFacts, ProblemOutcome, REPLAYED_HEADER};
+use highwater_common::wire::{Problem, ProblemOutcome, REPLAYED_HEADER};
 use reqwest::header::{HeaderMap, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
@@ -50,17 +50,6 @@ impl AttemptOutcome {
         Self::NotApplied {
             reason: SetbackReason::NotConnected { cause },
             retry_after: None,
-        }
-    }
-
-    /// Returns whether the node responded with a problem document.
-    pub(crate) fn has_error_response(&self) -> bool {
-        match self {
-            Self::Success(_) => false,
-            Self::Rejected(_) => true,
-            Self::NotApplied { reason, .. } | Self::Unknown { reason, .. } => {
-                matches!(reason, SetbackReason::Problem(_))
-            }
         }
     }
 }
@@ -204,13 +193,11 @@ impl SuccessResponse {
 }
 
 /// Reads a response and classifies it. Leaves the body of a successful streaming response unread.
-/// Stores the facts of a problem document in `facts`.
 pub(crate) async fn classify_response(
     response: Result<Response, SendError>,
     node: &NodeUrl,
     effect: Effect,
     response_mode: ResponseMode,
-    facts: &mut ProblemFacts,
 ) -> AttemptOutcome {
     let mut response = match response {
         Ok(response) => response,
@@ -247,11 +234,7 @@ pub(crate) async fn classify_response(
     }
     let retry_after = retry_after(&headers);
     match serde_json::from_slice::<Problem>(&body) {
-        Ok(problem) => {
-            let sent: ProblemFacts = serde_json::from_slice(&body).unwrap_or_default();
-            *facts = sent.or_parse(&problem);
-            classify_problem(status, Box::new(problem), retry_after)
-        }
+        Ok(problem) => classify_problem(status, Box::new(problem), retry_after),
         Err(_) => {
             let reason = SetbackReason::Foreign {
                 status: status.as_u16(),

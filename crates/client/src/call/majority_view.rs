@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use highwater_common::health::Members;
-use highwater_common::wire::{MemberBody, MemberRole, ProblemFacts};
+use highwater_common::wire::{MemberBody, MemberRole};
 use reqwest::Method;
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -113,8 +113,7 @@ impl Client {
             deadline,
         };
         self.check_node(&attempt).await.ok()?;
-        let facts = &mut ProblemFacts::default();
-        match self.send_attempt(&attempt, facts).await.outcome {
+        match self.send_attempt(&attempt).await.outcome {
             AttemptOutcome::Success(response) => Some((node, response)),
             _ => None,
         }

@@ -18,7 +18,7 @@ mod stragglers;
 
 use std::time::Duration;
 
-use highwater_common::wire::{Problem, ProblemCode, ProblemFacts};
+use highwater_common::wire::{Problem, ProblemCode};
 use reqwest::header::HeaderValue;
 use tokio::time::{Instant, sleep_until};
 
@@ -67,7 +67,6 @@ struct Finished<'a> {
     sent: Instant,
     time: AttemptTime,
     outcome: AttemptOutcome,
-    facts: ProblemFacts,
 }
 
 /// A final response which states that its attempt changed nothing.
@@ -79,17 +78,6 @@ enum NoChange<'a> {
 
 impl Client {
     pub(crate) async fn call(&self, request: Request) -> CallResult {
-        self.call_with_facts(request, &mut ProblemFacts::default())
-            .await
-    }
-
-    /// Sends the request, and stores the facts of the last error response, which [`ClientError`]
-    /// cannot carry.
-    pub(crate) async fn call_with_facts(
-        &self,
-        request: Request,
-        facts: &mut ProblemFacts,
-    ) -> CallResult {
         let began = request.began.unwrap_or_else(Instant::now);
         let deadline = began + self.deadline;
         let shared = self.shared();
@@ -111,7 +99,7 @@ impl Client {
             failed_attempts: FailedAttempts::default(),
             no_change: None,
         };
-        call.run(facts).await
+        call.run().await
     }
 
     /// Returns the node to which DNS points, unless a call would start there anyway. The client
@@ -135,7 +123,7 @@ impl Client {
 }
 
 impl<'a> Call<'a> {
-    async fn run(&mut self, facts: &mut ProblemFacts) -> CallResult {
+    async fn run(&mut self) -> CallResult {
         loop {
             let finished = match self.next_start() {
                 Some(start) => self.in_flight.next_result_before(start).await,
@@ -147,24 +135,18 @@ impl<'a> Call<'a> {
                 continue;
             };
             let sent = finished.sent;
-            if let Some(result) = self.handle(finished, facts).await {
+            if let Some(result) = self.handle(finished).await {
                 return result;
             }
             if self.no_change.is_some() {
                 let received = Instant::now();
-                return self
-                    .wait_for_others(RoundTrip { sent, received }, facts)
-                    .await;
+                return self.wait_for_others(RoundTrip { sent, received }).await;
             }
         }
     }
 
     /// Ends a call after an attempt has changed nothing. Another one may still succeed.
-    async fn wait_for_others(
-        &mut self,
-        response: RoundTrip,
-        facts: &mut ProblemFacts,
-    ) -> CallResult {
+    async fn wait_for_others(&mut self, response: RoundTrip) -> CallResult {
         let client = self.client;
         while let Some(oldest) = self.in_flight.oldest() {
             let may_be_own_effect = self.may_be_own_effect();
@@ -180,7 +162,7 @@ impl<'a> Call<'a> {
                 finished = self.in_flight.next_result() => finished,
                 () = give_up => break,
             };
-            if let Some(result) = self.handle(finished, facts).await {
+            if let Some(result) = self.handle(finished).await {
                 return result;
             }
         }
@@ -287,10 +269,9 @@ impl<'a> Call<'a> {
                 kind,
                 deadline,
             };
-            let mut facts = ProblemFacts::default();
             let outcome = match client.check_node(&attempt).await {
                 Ok(()) => {
-                    let sent = client.send_to_own_cluster(&attempt, &failed, &mut facts);
+                    let sent = client.send_to_own_cluster(&attempt, &failed);
                     sent.await
                 }
                 Err(reason) => AttemptOutcome::NotApplied {
@@ -304,7 +285,6 @@ impl<'a> Call<'a> {
                 sent,
                 time,
                 outcome,
-                facts,
             }
         });
     }
@@ -327,14 +307,7 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the result of the call if the attempt decides it.
-    async fn handle(
-        &mut self,
-        finished: Finished<'a>,
-        facts: &mut ProblemFacts,
-    ) -> Option<CallResult> {
-        if finished.outcome.has_error_response() {
-            *facts = finished.facts;
-        }
+    async fn handle(&mut self, finished: Finished<'a>) -> Option<CallResult> {
         let candidate = finished.candidate;
         let shared = self.client.shared();
         let awaited = self.awaited.take_if(|awaited| awaited.url == candidate.url);
@@ -366,13 +339,11 @@ impl<'a> Call<'a> {
                 self.back_off(candidate, None);
                 None
             }
-            AttemptOutcome::Rejected(problem) => {
-                self.handle_rejection(candidate, problem, finished.facts)
-            }
+            AttemptOutcome::Rejected(problem) => self.handle_rejection(candidate, problem),
             AttemptOutcome::NotApplied {
                 reason: SetbackReason::Problem(problem),
                 ..
-            } if self.should_shrink_for_rate(candidate, &problem, finished.facts) => {
+            } if self.should_shrink_for_rate(candidate, &problem) => {
                 Some(Err(ClientError::Refused { problem }))
             }
             AttemptOutcome::NotApplied {
@@ -417,7 +388,6 @@ impl<'a> Call<'a> {
         &mut self,
         candidate: Candidate<'a>,
         problem: Box<Problem>,
-        facts: ProblemFacts,
     ) -> Option<CallResult> {
         self.rotation.prefer(candidate);
         if self.request.effect == Effect::None {
@@ -425,7 +395,7 @@ impl<'a> Call<'a> {
         }
         // The other attempts are too large as well, and the handle needs the time for a smaller
         // lease.
-        if self.request.is_too_large(&problem, facts) {
+        if self.request.is_too_large(&problem) {
             return Some(Err(ClientError::Refused { problem }));
         }
         self.no_change
@@ -433,18 +403,12 @@ impl<'a> Call<'a> {
         None
     }
 
-    fn should_shrink_for_rate(
-        &self,
-        candidate: Candidate<'a>,
-        problem: &Problem,
-        facts: ProblemFacts,
-    ) -> bool {
+    fn should_shrink_for_rate(&self, candidate: Candidate<'a>, problem: &Problem) -> bool {
         // Another attempt may have used up the quota, and its range may still arrive.
         if self.may_have_changed() {
             return false;
         }
-        self.request
-            .should_shrink_for_rate(problem, facts, candidate)
+        self.request.should_shrink_for_rate(problem, candidate)
     }
 
     fn back_off(&mut self, candidate: Candidate<'a>, retry_after: Option<Duration>) {
@@ -520,13 +484,12 @@ impl Request {
     pub(crate) fn should_shrink_for_rate(
         &self,
         problem: &Problem,
-        facts: ProblemFacts,
         candidate: Candidate<'_>,
     ) -> bool {
         if self.is_optional() {
             return problem.code == ProblemCode::Quota.name();
         }
-        let Some(rate) = facts.ids_per_second else {
+        let Some(rate) = problem.ids_per_second else {
             return false;
         };
         let Some(count) = self.shrinkable_count() else {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use highwater_common::health::Members;
-use highwater_common::wire::{ClusterBody, MemberBody, ProblemFacts};
+use highwater_common::wire::{ClusterBody, MemberBody};
 use reqwest::Method;
 use tokio::time::{Instant, sleep_until};
 
@@ -68,8 +68,7 @@ impl Client {
             kind: AttemptKind::Lone,
             deadline,
         };
-        let facts = &mut ProblemFacts::default();
-        match self.send_attempt(&attempt, facts).await.outcome {
+        match self.send_attempt(&attempt).await.outcome {
             AttemptOutcome::Success(response) => {
                 let status = response.peek_body::<ClusterBody>();
                 status.is_none_or(|status| can_commit(node, &status.members))

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use highwater_common::connection::ConnectionFailure;
-use highwater_common::wire::{MemberRole, ProblemCode, ProblemFacts, hint};
+use highwater_common::wire::{MemberRole, ProblemCode, hint};
 use reqwest::Method;
 use reqwest::header::HeaderValue;
 use serde::Deserialize;
@@ -129,13 +129,12 @@ impl Client {
         &self,
         attempt: &Attempt<'_>,
         failed: &[&NodeUrl],
-        facts: &mut ProblemFacts,
     ) -> AttemptOutcome {
         let earlier_refusal = self.shared().resolver.take_refusal(attempt.node);
         let Some(cluster) = attempt.cluster else {
-            return self.send_attempt(attempt, facts).await.outcome;
+            return self.send_attempt(attempt).await.outcome;
         };
-        let reply = self.send_attempt(attempt, facts).await;
+        let reply = self.send_attempt(attempt).await;
         if !is_refusal(attempt, &reply.outcome) {
             return reply.outcome;
         }
@@ -172,7 +171,7 @@ impl Client {
             deadline,
             ..*attempt
         };
-        Box::pin(self.send_to_address(address, &unnamed, facts)).await
+        Box::pin(self.send_to_address(address, &unnamed)).await
     }
 
     /// Searches for the client's cluster after the attempt's URL has refused. If it is not found,
@@ -251,8 +250,7 @@ impl Query {
             kind: AttemptKind::Lone,
             deadline: self.deadline,
         };
-        let facts = &mut ProblemFacts::default();
-        let outcome = self.client.send_to_address(address, &attempt, facts).await;
+        let outcome = self.client.send_to_address(address, &attempt).await;
         Presence::of(&outcome, &self.cluster)
     }
 }

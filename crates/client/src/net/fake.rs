@@ -391,6 +391,9 @@ fn error_response((status, code, detail): Rejection) -> Response {
         retryable: false,
         request_id: String::new(),
         hint: String::new(),
+        ids_per_second: None,
+        lease_max: None,
+        waiting_for_cluster: false,
     };
     ok(status, &problem)
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use highwater_common::sequence::RangeCount;
-use highwater_common::wire::{ProblemFacts, ProblemOutcome, Urgency};
+use highwater_common::wire::{Problem, ProblemOutcome, Urgency};
 use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::sleep_until;
 
@@ -281,16 +281,9 @@ impl Refill {
         let sequence = self.supply.sequence().clone();
         let mut tries_left = SMALLER_LEASES_MAX;
         loop {
-            let mut facts = ProblemFacts::default();
             let last_error = self.supply.last_error();
-            let leased = client.lease_for_refill(
-                &sequence,
-                count,
-                urgency,
-                self.highest,
-                &mut facts,
-                last_error,
-            );
+            let leased =
+                client.lease_for_refill(&sequence, count, urgency, self.highest, last_error);
             let error = match leased.await {
                 Err(error) if tries_left > 0 => error,
                 done => return done,
@@ -298,9 +291,9 @@ impl Refill {
             if error.outcome() == ProblemOutcome::Unknown {
                 *unknown = Some(error.clone());
             }
-            let max_count = match error.rejection_code() {
-                Some("quota") => self.fit_quota(facts, count.get(), urgency),
-                Some("invalid_count" | "exhausted") => {
+            let max_count = match error.rejection_code().zip(error.problem()) {
+                Some(("quota", problem)) => self.fit_quota(problem, count.get(), urgency),
+                Some(("invalid_count" | "exhausted", _)) => {
                     self.fit_sequence(count.get(), urgency).await?
                 }
                 _ => 0,
@@ -319,18 +312,18 @@ impl Refill {
     }
 
     /// Returns the count to request after a quota rejected `count`, or 0 if no lease can succeed.
-    fn fit_quota(&mut self, facts: ProblemFacts, count: u32, urgency: Urgency) -> u32 {
+    fn fit_quota(&mut self, problem: &Problem, count: u32, urgency: Urgency) -> u32 {
         let as_count = |limit: Option<u64>| u32::try_from(limit?).ok();
-        let limit = match as_count(facts.ids_per_second) {
+        let limit = match as_count(problem.ids_per_second) {
             // A top-up must not compete with workers that need ids now.
             Some(rate) if count <= rate && urgency == Urgency::Optional => return 0,
             Some(rate) if count <= rate => return count.div_ceil(CONTENDED_DIVISOR),
             // One second's quota keeps each wait well within the default deadline.
             Some(rate) => rate,
             // The request limit has rejected it, which a smaller lease would exceed too.
-            None if urgency == Urgency::Optional && facts.lease_max.is_none() => return 0,
+            None if urgency == Urgency::Optional && problem.lease_max.is_none() => return 0,
             None => {
-                let reported = as_count(facts.lease_max).filter(|max_count| *max_count < count);
+                let reported = as_count(problem.lease_max).filter(|max_count| *max_count < count);
                 reported.unwrap_or(count / 2)
             }
         };

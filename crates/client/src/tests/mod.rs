@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{
-    ClusterBody, ImportBody, MemberBody, MemberRole, Problem, ProblemFacts, ProblemOutcome, Urgency,
+    ClusterBody, ImportBody, MemberBody, MemberRole, Problem, ProblemOutcome, Urgency,
 };
 use reqwest::Method;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -67,6 +67,9 @@ pub(crate) fn problem(status: u16, code: &str, outcome: ProblemOutcome) -> Probl
         retryable: status == 503,
         request_id: "r".to_owned(),
         hint: String::new(),
+        ids_per_second: None,
+        lease_max: None,
+        waiting_for_cluster: false,
     }
 }
 
@@ -137,7 +140,6 @@ async fn refill_gets_the_limit_from_a_quota_field() {
         let client = client_for(&[&stub]);
         let name = "photos".parse().unwrap();
         let count = RangeCount::constant(3);
-        let mut facts = ProblemFacts::default();
 
         let leased = client
             .lease_for_refill(
@@ -145,16 +147,14 @@ async fn refill_gets_the_limit_from_a_quota_field() {
                 count,
                 Urgency::Needed,
                 None,
-                &mut facts,
                 &LastErrorResponse::default(),
             )
             .await;
 
-        assert!(
-            matches!(leased, Err(ClientError::Refused { .. })),
-            "{field}"
-        );
-        assert_eq!(serde_json::json!(facts), serde_json::json!({field: 2}));
+        let Err(ClientError::Refused { problem }) = leased else {
+            panic!("{field}: {leased:?}");
+        };
+        assert_eq!(serde_json::json!(problem)[field], 2);
     }
 }
 
@@ -166,32 +166,12 @@ async fn only_a_needed_refill_waits_for_a_rate_quota_that_allows_its_size() {
         let client = client_for(&[&stub]);
         let name = "photos".parse().unwrap();
         let count = RangeCount::constant(3);
-        let mut facts = ProblemFacts::default();
         let last_error = LastErrorResponse::default();
 
-        let leased = client.lease_for_refill(&name, count, urgency, None, &mut facts, &last_error);
+        let leased = client.lease_for_refill(&name, count, urgency, None, &last_error);
 
         assert_eq!(leased.await.is_ok(), is_granted, "{urgency:?}");
         assert_eq!(stub.has_optional_request(), !is_granted);
-    }
-}
-
-#[tokio::test]
-async fn facts_are_those_of_the_last_error_response() {
-    let waiting = |status| rejected_with(status, "starting", "waiting_for_cluster", true.into());
-    // A 4xx status ends the retries.
-    for (replies, is_waiting) in [
-        ([rejected(503, "starting"), waiting(409)], true),
-        ([waiting(503), rejected(409, "starting")], false),
-    ] {
-        let stub = Stub::start(replies).await;
-        let client = client_for(&[&stub]);
-        let mut facts = ProblemFacts::default();
-        let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
-
-        assert!(client.call_with_facts(request, &mut facts).await.is_err());
-
-        assert_eq!(facts.waiting_for_cluster, is_waiting);
     }
 }
 

@@ -157,6 +157,9 @@ impl ProblemCode {
             retryable: self.status().is_server_error(),
             request_id: format!("{:016x}", u64::from_le_bytes(random::bytes())),
             hint: hint.to_owned(),
+            ids_per_second: None,
+            lease_max: None,
+            waiting_for_cluster: false,
         }
     }
 }

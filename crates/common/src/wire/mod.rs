@@ -37,7 +37,6 @@ pub use code::ProblemCode;
 pub use column::Column;
 pub use column_type::{ColumnOverflow, ColumnType};
 pub use extended::Extended;
-pub use facts::{ProblemBody, ProblemFacts};
 pub use health::{HealthBody, HealthProblemBody, HealthProblemKind, HealthVerdict};
 pub use import::{ImportBody, ImportResult, ImportedBody, ImportsBody};
 pub use key::{
@@ -354,6 +353,16 @@ pub struct Problem {
     pub request_id: String,
     /// The suggested next step.
     pub hint: String,
+    /// With the code `quota`: the limit on ids per second that the request exceeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ids_per_second: Option<u64>,
+    /// With the code `quota`: the most ids that a lease may have, if the request exceeded that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_max: Option<u64>,
+    /// With the code `starting`: true if the node has no data and is waiting for a cluster to join.
+    /// Omitted otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waiting_for_cluster: bool,
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! keep these two distinct in its own error format.
 
 use highwater_common::sequence::IdForm;
-use highwater_common::wire::{ProblemCode, ProblemFacts, ProblemOutcome, facts, hint};
+use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome, facts, hint};
 
 use super::purge::UnsafePurge;
 use super::quota::QuotaError;
@@ -153,17 +153,17 @@ impl ServiceError {
         }
     }
 
-    /// Returns the facts that clients and other nodes act on.
-    pub(crate) fn facts(&self) -> ProblemFacts {
-        let mut facts = ProblemFacts::default();
+    /// Adds the fields that clients and other nodes act on.
+    pub(crate) fn add_facts(&self, problem: &mut Problem) {
         match self {
-            Self::At { error, .. } => return error.facts(),
-            Self::NoCluster => facts.waiting_for_cluster = true,
-            Self::Quota(QuotaError::Ids { limit, .. }) => facts.ids_per_second = Some(limit.get()),
-            Self::Quota(QuotaError::Lease { limit, .. }) => facts.lease_max = Some(*limit),
+            Self::At { error, .. } => error.add_facts(problem),
+            Self::NoCluster => problem.waiting_for_cluster = true,
+            Self::Quota(QuotaError::Ids { limit, .. }) => {
+                problem.ids_per_second = Some(limit.get())
+            }
+            Self::Quota(QuotaError::Lease { limit, .. }) => problem.lease_max = Some(*limit),
             _ => {}
         }
-        facts
     }
 
     pub(crate) fn kind(&self) -> Kind {

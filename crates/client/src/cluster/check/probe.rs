@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_common::connection::ConnectionFailure;
-use highwater_common::wire::{Problem, ProblemFacts};
+use highwater_common::wire::Problem;
 use reqwest::Method;
 use serde::Deserialize;
 use tokio::task::JoinSet;
@@ -221,11 +221,10 @@ impl Client {
             deadline,
         };
         let sent_token = attempt.authorization.as_ref();
-        let facts = &mut ProblemFacts::default();
         let resolver = &self.shared().resolver;
         let is_confirmed = resolver.has_late_confirmation(node);
         let earlier_refusal = resolver.take_refusal(node);
-        let reply = self.send_attempt(&attempt, facts).await;
+        let reply = self.send_attempt(&attempt).await;
         let report = match reply.outcome {
             AttemptOutcome::Success(response) => {
                 let identity = response.parse_body(Some);

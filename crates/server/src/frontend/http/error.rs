@@ -8,7 +8,7 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use highwater_common::sequence::{NameError, SettingsError, TokenNameError};
-use highwater_common::wire::facts::{MISSING_TOKEN, ProblemBody, ProblemFacts};
+use highwater_common::wire::facts::MISSING_TOKEN;
 use highwater_common::wire::{
     ColumnOverflow, IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode, hint,
 };
@@ -113,10 +113,10 @@ pub(crate) enum ApiError {
 #[derive(Debug, Clone)]
 pub(super) struct ProblemExtension {
     pub(super) code: ProblemCode,
-    pub(super) problem: ProblemBody,
+    pub(super) problem: Problem,
 }
 
-pub(super) fn problem_body(problem: &ProblemBody) -> Body {
+pub(super) fn problem_body(problem: &Problem) -> Body {
     Body::from(serde_json::to_vec(problem).unwrap_or_default())
 }
 
@@ -239,12 +239,12 @@ impl ApiError {
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         let code = self.kind().code;
-        let (facts, denied_token) = match &self {
-            Self::Service(error) => (error.facts(), error.denied_token()),
-            _ => (ProblemFacts::default(), None),
-        };
-        let problem = self.problem();
-        let problem = ProblemBody { problem, facts };
+        let mut problem = self.problem();
+        let mut denied_token = None;
+        if let Self::Service(error) = &self {
+            error.add_facts(&mut problem);
+            denied_token = error.denied_token();
+        }
         let mut response = (code.status(), problem_body(&problem)).into_response();
         let headers = response.headers_mut();
         let is_problem = HeaderValue::from_static("application/problem+json");

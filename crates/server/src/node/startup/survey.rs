@@ -4,7 +4,7 @@
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use highwater_client::{Client, ClientError, SetbackReason};
 use highwater_common::secrets::TokenSecret;
-use highwater_common::wire::{ClusterStatusBody, ProblemCode, ProblemFacts};
+use highwater_common::wire::{ClusterStatusBody, ProblemCode};
 
 use crate::config::JoinConfig;
 use crate::node::startup::JoinError;
@@ -34,8 +34,7 @@ pub(super) struct Target {
 
 impl Target {
     async fn query(&self) -> Report {
-        let mut facts = ProblemFacts::default();
-        let error = match self.client.probe_cluster_status(&mut facts).await {
+        let error = match self.client.probe_cluster_status().await {
             Ok(status) => return Report::Member(Box::new(status)),
             Err(error) => error,
         };
@@ -50,7 +49,7 @@ impl Target {
                 Report::Unreachable(last.to_string())
             }
             SetbackReason::Problem(problem) if problem.code == ProblemCode::Starting.name() => {
-                if facts.or_parse(problem).waiting_for_cluster {
+                if problem.waiting_for_cluster {
                     return Report::Vacant;
                 }
                 Report::Starting(problem.detail.clone())

@@ -215,11 +215,11 @@ async fn facts_are_sent_as_fields_and_in_the_text() {
     ] {
         let body = ApiError::from(error).into_response().into_body();
         let body = axum::body::to_bytes(body, usize::MAX).await.unwrap();
-        let sent: ProblemFacts = serde_json::from_slice(&body).unwrap();
-        let problem: Problem = serde_json::from_slice(&body).unwrap();
+        let mut sent: serde_json::Map<_, _> = serde_json::from_slice(&body).unwrap();
 
+        let facts = ["ids_per_second", "lease_max", "waiting_for_cluster"];
+        sent.retain(|name, _| facts.contains(&name.as_str()));
         assert_eq!(serde_json::to_string(&sent).unwrap(), fields);
-        assert_eq!(ProblemFacts::default().or_parse(&problem), sent);
     }
 }
 

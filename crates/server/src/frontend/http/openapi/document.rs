@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use highwater_common::wire::{Problem, ProblemFacts};
+use highwater_common::wire::Problem;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
 use serde::{Deserialize, Serialize};
@@ -82,13 +82,6 @@ impl DocumentBuilder {
         };
         let mut response_schemas = schemas(SchemaSettings::draft2020_12().for_serialize());
         response_schemas.subschema_for::<Problem>();
-        // An error response has the fields of both types.
-        let facts = json!(<ProblemFacts as schemars::JsonSchema>::json_schema(
-            &mut response_schemas
-        ));
-        for (name, field) in facts["properties"].as_object().unwrap() {
-            response_schemas.definitions_mut()["Problem"]["properties"][name] = field.clone();
-        }
         Self {
             document,
             common_headers,
