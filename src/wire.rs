@@ -7,10 +7,11 @@
 
 pub use highwater_common::wire::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, AdvanceBody, AdvancedBody, AlterBody, ClusterBody,
-    Column, CreateBody, GrantBody, GrantsBody, IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey,
-    IdempotencyKeyError, ImportBody, ImportResult, ImportedBody, ImportsBody, LeaseBody,
-    LeasePartBody, MemberBody, MemberChangedBody, MemberDisk, MemberRole, MembersBody, NextBody,
-    Number, Problem, ProblemOutcome, PurgeBody, PurgedBody, PutTokenBody, ReplaceBody,
-    RevokedTokenBody, SequenceBody, SequenceStatusBody, SequenceStatusesBody, SequencesBody,
-    TokenBody, TokensBody, TransferBody, TransferredBody,
+    Column, CreateBody, GrantBody, GrantsBody, HealthBody, HealthProblemBody, HealthProblemKind,
+    HealthVerdict, HostWarningBody, IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey, IdempotencyKeyError,
+    ImportBody, ImportResult, ImportedBody, ImportsBody, LeaseBody, LeasePartBody, MemberBody,
+    MemberChangedBody, MemberDisk, MemberRatesBody, MemberRole, MembersBody, NextBody, Number,
+    OutdatedNode, PeerConnectionFailureBody, PeerTlsFailureBody, Problem, ProblemOutcome,
+    PurgeBody, PurgedBody, PutTokenBody, ReplaceBody, RestoreBody, RevokedTokenBody, SequenceBody,
+    SequencesBody, TokenBody, TokensBody, TransferBody, TransferredBody,
 };

@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 use std::num::NonZeroU64;
 
 use highwater_common::sequence::{Settings, TimeLayout};
-use highwater_common::wire::{Column, CreateBody, SequenceStatusBody};
+use highwater_common::wire::{Column, CreateBody, SequenceBody};
 
 use super::existing::value;
 use crate::marks::{Mark, SequenceState};
@@ -41,7 +41,7 @@ fn compare<T: Display + PartialEq>(
 }
 
 /// Compares the numeric settings that `requested` specifies.
-fn in_numbers(requested: &CreateBody, found: &SequenceStatusBody) -> Vec<Difference> {
+fn in_numbers(requested: &CreateBody, found: &SequenceBody) -> Vec<Difference> {
     let settings = [
         ("start", value(found.start), requested.start),
         ("increment", value(found.increment), requested.increment),
@@ -56,7 +56,7 @@ fn in_numbers(requested: &CreateBody, found: &SequenceStatusBody) -> Vec<Differe
 }
 
 /// Compares the time layouts. `None` requests a counter.
-fn in_time(requested: Option<TimeLayout>, found: &SequenceStatusBody) -> Option<Difference> {
+fn in_time(requested: Option<TimeLayout>, found: &SequenceBody) -> Option<Difference> {
     let text = |time: Option<TimeLayout>| time.map_or("unset".to_owned(), |it| it.to_string());
     compare("time", text(found.time), text(requested))
 }
@@ -65,7 +65,7 @@ fn in_time(requested: Option<TimeLayout>, found: &SequenceStatusBody) -> Option<
 pub(crate) fn in_create(
     requested: &CreateBody,
     time: Option<TimeLayout>,
-    found: &SequenceStatusBody,
+    found: &SequenceBody,
 ) -> Vec<Difference> {
     let default = Settings::default();
     let increment = requested
@@ -95,7 +95,7 @@ pub(crate) fn in_create(
 }
 
 /// Compares everything that an entry of a list specifies.
-pub(crate) fn in_entry(mark: &Mark, found: &SequenceStatusBody) -> Vec<Difference> {
+pub(crate) fn in_entry(mark: &Mark, found: &SequenceBody) -> Vec<Difference> {
     let mut differences = in_numbers(&mark.settings, found);
     // An export has every setting, so its entry without a layout is a counter.
     if mark.time.is_some() || mark.state.is_some() {

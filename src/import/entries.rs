@@ -11,7 +11,7 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use highwater_client::{ChangeStatus, Changes, Client, ClientError, Consistency, Run};
 use highwater_common::sequence::TimeLayout;
 use highwater_common::wire::{
-    AlterBody, CreateBody, ImportResult, ImportedBody, Problem, ProblemCode, SequenceStatusBody,
+    AlterBody, CreateBody, ImportResult, ImportedBody, Problem, ProblemCode, SequenceBody,
 };
 
 use super::conflict::{self, Difference};
@@ -50,7 +50,7 @@ impl Sent {
         }
     }
 
-    fn unchanged(mark: &Mark, found: &SequenceStatusBody) -> Self {
+    fn unchanged(mark: &Mark, found: &SequenceBody) -> Self {
         let mut sent = Self::new(mark, ImportResult::Unchanged, ChangeStatus::NotNeeded);
         sent.imported.previous = found.high;
         sent.imported.high = found.high;
@@ -120,7 +120,7 @@ impl<'a> Destination<'a> {
         }
         let bodies = Vec::from_iter(entries.iter().map(|(mark, _)| mark.body()));
         let (status, results) = match rounding {
-            Rounding::Up => self.changes().import_with_status(&bodies).await?,
+            Rounding::Up => self.changes().import(&bodies).await?,
             Rounding::None => self.changes().import_exact(&bodies).await?,
         };
         // The client has checked that there is one result for each body.
@@ -157,7 +157,9 @@ impl<'a> Destination<'a> {
     /// Creates a sequence without a mark. An import would set the mark 0, which skips the id 0.
     async fn create_unused(self, mark: &Mark) -> Result<Sent, ClientError> {
         let changes = self.changes().with_time(mark.time);
-        let created = changes.create(&mark.sequence, &mark.settings).await;
+        let created = changes
+            .create_sequence(&mark.sequence, &mark.settings)
+            .await;
         Ok(match split_rejection(created)? {
             Ok((status, found)) => {
                 let result = match status {
@@ -217,7 +219,7 @@ impl<'a> Destination<'a> {
         layout: TimeLayout,
     ) -> Result<Option<Problem>, ClientError> {
         let dry = self.client.changes(Run::Dry).with_time(layout);
-        let rejection = split_rejection(dry.create(&mark.sequence, settings).await)?.err();
+        let rejection = split_rejection(dry.create_sequence(&mark.sequence, settings).await)?.err();
         // The commit handles a sequence that exists by now, and raises its mark.
         Ok(rejection.filter(|problem| !is_conflict(problem)))
     }
@@ -249,7 +251,7 @@ impl<'a> Destination<'a> {
             Some(before) => Some(before.clone()),
             None => {
                 let reads = self.client.reads(Consistency::Linearizable);
-                split_rejection(reads.status(&mark.sequence).await)?.ok()
+                split_rejection(reads.sequence(&mark.sequence).await)?.ok()
             }
         };
         // The settings of a retired sequence have no effect.
@@ -266,7 +268,9 @@ impl<'a> Destination<'a> {
         }
         if mark.time.is_some() && mark.value.is_some() {
             let changes = self.changes().with_time(mark.time);
-            let converted = changes.alter(&mark.sequence, &AlterBody::default()).await;
+            let converted = changes
+                .alter_sequence(&mark.sequence, &AlterBody::default())
+                .await;
             if let Err(problem) = split_rejection(converted)?
                 && !mark.is_retired()
             {
@@ -278,7 +282,7 @@ impl<'a> Destination<'a> {
             }
         }
         if mark.is_retired() {
-            self.changes().retire(&mark.sequence).await?;
+            self.changes().retire_sequence(&mark.sequence).await?;
         }
         Ok(())
     }
@@ -290,7 +294,7 @@ impl<'a> Destination<'a> {
             return Ok(());
         };
         let body = without_settings(&mark.sequence, at_least);
-        let (status, results) = self.changes().import_with_status(&[body]).await?;
+        let (status, results) = self.changes().import(&[body]).await?;
         sent.status = combine(sent.status, status);
         for raised in results {
             sent.imported.changed = raised.changed;

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{Number, ProblemCode, SequenceBody, SequenceStatusBody};
+use highwater_common::wire::{Number, ProblemCode, SequenceBody};
 
 use super::PAGE_MAX;
 use crate::marks::Mark;
 
 /// The listed sequences that exist, including retired ones.
-pub(crate) type Existing = BTreeMap<SequenceName, SequenceStatusBody>;
+pub(crate) type Existing = BTreeMap<SequenceName, SequenceBody>;
 
 /// Reads the first unread name and the page that follows it, until no name is left. Neither a long
 /// list nor a short list for a large cluster takes many requests.
@@ -22,7 +22,7 @@ pub(crate) async fn read(
     let reads = client.reads(Consistency::Linearizable);
     let mut existing = Existing::new();
     while let Some(name) = unread.pop_first() {
-        match reads.status(name).await {
+        match reads.sequence(name).await {
             Ok(found) => {
                 existing.insert(name.clone(), found);
             }
@@ -39,7 +39,7 @@ pub(crate) async fn read(
             limit: Some(PAGE_MAX),
             ..ListQuery::default()
         };
-        let page = reads.list_statuses(&query).await?;
+        let page = reads.list_sequences(&query).await?;
         for found in page.sequences {
             if unread.contains(&found.sequence) {
                 existing.insert(found.sequence.clone(), found);

@@ -11,7 +11,7 @@ use std::num::NonZeroU64;
 use std::str::FromStr;
 
 use highwater_common::sequence::{NUMBER_SAFE_MAX, SequenceName, Settings};
-use highwater_common::wire::{CreateBody, Number, SequenceStatusBody};
+use highwater_common::wire::{CreateBody, Number, SequenceBody};
 use serde::Serialize;
 
 use super::ImportError;
@@ -229,7 +229,7 @@ fn start_at(start: Number, increment: u64, mark: &mut Mark) -> Margin {
 /// margin must reach `end`.
 fn start_of_existing(
     settings: &CreateBody,
-    found: &SequenceStatusBody,
+    found: &SequenceBody,
     end: u64,
 ) -> Result<Number, Reason> {
     // A margin cannot grow later, because Highwater grants the ids above it.

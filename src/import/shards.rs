@@ -105,7 +105,7 @@ impl Interleaved {
 /// Returns the steps that give the sequence an increment of 1, from its current state.
 async fn fix(name: &SequenceName, client: &Client, commands: &ShellCommands, run: Run) -> String {
     const REPEAT: &str = "repeat the import with --merge-shards";
-    let found = match client.reads(Consistency::Linearizable).status(name).await {
+    let found = match client.reads(Consistency::Linearizable).sequence(name).await {
         Ok(found) => found,
         Err(error) => {
             let is_missing = error

@@ -187,7 +187,7 @@ async fn read_counters(client: &Client, marks: &[Mark]) -> Result<Counters, Clie
             .iter()
             .map(|name| without_settings(name, 0_u64.into()))
             .collect();
-        let results = client.changes(Run::Dry).import(&bodies).await?;
+        let (_change, results) = client.changes(Run::Dry).import(&bodies).await?;
         for (name, imported) in names.iter().zip(results) {
             // An empty list records that the counter needs a decision and has no sequence.
             let targets = counters.entry(name.clone()).or_default();

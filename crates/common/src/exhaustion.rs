@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 
 use crate::sequence::TimeLayout;
-use crate::wire::SequenceStatusBody;
+use crate::wire::SequenceBody;
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 const NEAR_RATIO: f64 = 0.8;
@@ -43,7 +43,7 @@ pub struct Urgency {
 impl Outlook {
     /// Returns the outlook of a sequence in a response.
     #[must_use]
-    pub fn of(sequence: &SequenceStatusBody) -> Self {
+    pub fn of(sequence: &SequenceBody) -> Self {
         Self {
             is_exhausted: sequence.next.is_none(),
             used_ratio: sequence.used_ratio,
@@ -97,7 +97,7 @@ impl Outlook {
 /// Returns whether a cached sequence has no id above its mark. It may still grant ids, because only
 /// the leader knows how many of the reserved ones are free.
 #[must_use]
-pub fn is_fully_reserved(sequence: &SequenceStatusBody) -> bool {
+pub fn is_fully_reserved(sequence: &SequenceBody) -> bool {
     sequence.next.is_none() && sequence.cache > 0
 }
 

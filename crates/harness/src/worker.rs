@@ -203,7 +203,7 @@ impl Worker {
 
     async fn mark(&self) -> Result<Mark, ClientError> {
         let reads = self.client.reads(Consistency::Linearizable);
-        let body = reads.status(&self.sequence).await?;
+        let body = reads.sequence(&self.sequence).await?;
         Ok(Mark {
             high: body.high.and_then(Number::get),
             start: body.start.get(),

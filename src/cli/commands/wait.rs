@@ -81,11 +81,11 @@ impl Args {
         let mut warning = MismatchWarning::new(&self.nodes.pin, output);
         loop {
             let next = Instant::now() + POLL_INTERVAL;
-            let timeout_error = match client.cluster_status().await {
+            let timeout_error = match client.cluster().await {
                 Ok(status) => {
-                    warning.observe(&status.cluster.cluster);
+                    warning.observe(&status.cluster);
                     let voters = Members::of(&status).voters();
-                    let readiness = Readiness::new(status.cluster.leader, voters);
+                    let readiness = Readiness::new(status.leader, voters);
                     let Some(missing) = status
                         .restore_wait
                         .clone()

@@ -3,7 +3,7 @@
 use highwater_client::{ClientError, Setback, SetbackReason};
 use highwater_common::connection::ConnectionFailure;
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome, facts, hint};
+use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome, hint};
 
 use crate::cli::health::{QUORUM_RUNBOOK, with_runbook};
 
@@ -106,7 +106,7 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
 /// Returns the fix for an error response, or an empty string if its detail already has the fix.
 pub(in crate::cli) fn for_problem(problem: &Problem) -> &str {
     match ProblemCode::of(problem) {
-        Some(ProblemCode::Unauthenticated) if problem.detail == facts::MISSING_TOKEN => {
+        Some(ProblemCode::Unauthenticated) if problem.detail == hint::MISSING_TOKEN => {
             "pass a token with --token-file or HIGHWATER_TOKEN_FILE"
         }
         Some(ProblemCode::Unauthenticated) => {

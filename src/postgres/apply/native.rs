@@ -197,7 +197,7 @@ impl Assignment<'_> {
         let found = self
             .client
             .reads(Consistency::Linearizable)
-            .status(self.name)
+            .sequence(self.name)
             .await?;
         let mark = found.high.map_or(0, value).max(below_first);
         let to = mark.saturating_add(size).min(self.ranges.sizes.max_id);

@@ -109,7 +109,7 @@ impl<'a> Conversion<'a> {
             let name = &self.sequence.group.name;
             changes
                 .with_time(time)
-                .create(name, &entry.settings())
+                .create_sequence(name, &entry.settings())
                 .await?;
         }
         // The mark already leaves room for a block.

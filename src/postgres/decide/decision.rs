@@ -6,7 +6,7 @@
 use std::num::NonZeroU64;
 
 use highwater_common::sequence::Settings;
-use highwater_common::wire::{ImportBody, SequenceStatusBody};
+use highwater_common::wire::{ImportBody, SequenceBody};
 use serde::Serialize;
 
 use crate::import::existing::value;
@@ -133,7 +133,7 @@ impl Group<'_> {
     pub(crate) fn decide(
         &self,
         reading: &Reading,
-        found: Option<&SequenceStatusBody>,
+        found: Option<&SequenceBody>,
         wanted: &Wanted,
     ) -> Result<Decision, Finding> {
         found.map_or(Ok(()), rules::require_active)?;
@@ -236,7 +236,7 @@ impl Group<'_> {
     fn test_ownership(
         &self,
         usage: &Usage,
-        found: Option<&SequenceStatusBody>,
+        found: Option<&SequenceBody>,
         effect: Change,
         wanted: &Wanted,
     ) -> Result<Option<Finding>, Finding> {
@@ -341,12 +341,12 @@ impl Group<'_> {
 }
 
 /// Returns the mark of a sequence if that has reached its start. A restore can raise it above the maximum.
-pub(crate) fn granted_id(found: &SequenceStatusBody) -> Option<u64> {
+pub(crate) fn granted_id(found: &SequenceBody) -> Option<u64> {
     let high = value(found.high?).min(value(found.max_value));
     (high >= value(found.start)).then_some(high)
 }
 
-fn settings_of(found: &SequenceStatusBody) -> SharedSettings {
+fn settings_of(found: &SequenceBody) -> SharedSettings {
     SharedSettings {
         start: value(found.start),
         increment: value(found.increment),

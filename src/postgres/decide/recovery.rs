@@ -6,7 +6,7 @@
 use std::num::NonZeroU64;
 
 use highwater_common::sequence::NUMBER_SAFE_MAX;
-use highwater_common::wire::SequenceStatusBody;
+use highwater_common::wire::SequenceBody;
 
 use crate::import::existing::value;
 use crate::postgres::decide::decision::PlannedSequence;
@@ -75,7 +75,7 @@ impl Group<'_> {
     pub(crate) fn lost_grants(
         &self,
         reading: &Reading,
-        found: Option<&SequenceStatusBody>,
+        found: Option<&SequenceBody>,
     ) -> Option<Finding> {
         let leased = reading.leased.as_ref();
         if let Some(finding) = leased.and_then(|it| self.id_above_mark(it, found)) {
@@ -99,7 +99,7 @@ impl Group<'_> {
     pub(crate) fn needs_margin(
         &self,
         reading: &Reading,
-        found: Option<&SequenceStatusBody>,
+        found: Option<&SequenceBody>,
         cluster: &str,
     ) -> bool {
         // The cluster has granted ids again, although its mark may have passed them since.
@@ -127,11 +127,7 @@ impl Group<'_> {
         reading.has_unknown_leases && !records.any(|it| it.cluster.as_deref() == Some(cluster))
     }
 
-    fn id_above_mark(
-        &self,
-        leased: &Leased,
-        found: Option<&SequenceStatusBody>,
-    ) -> Option<Finding> {
+    fn id_above_mark(&self, leased: &Leased, found: Option<&SequenceBody>) -> Option<Finding> {
         let name = &self.name;
         let id = leased.id;
         if has_passed(found, id) {
@@ -155,7 +151,7 @@ impl Group<'_> {
         &self,
         reading: &Reading,
         settings: SharedSettings,
-        found: Option<&SequenceStatusBody>,
+        found: Option<&SequenceBody>,
     ) -> Result<(), Finding> {
         let Some(Leased { id, shard, .. }) = &reading.leased else {
             return Ok(());
@@ -280,6 +276,6 @@ impl Group<'_> {
 }
 
 /// Returns whether the sequence exists, and can grant only higher ids than this one.
-fn has_passed(found: Option<&SequenceStatusBody>, id: u64) -> bool {
+fn has_passed(found: Option<&SequenceBody>, id: u64) -> bool {
     found.is_some_and(|found| found.next.is_none_or(|next| value(next) > id))
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::SequenceStatusBody;
+use highwater_common::wire::SequenceBody;
 
 use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::{Finding, Risk};
@@ -63,7 +63,7 @@ pub(crate) fn sequence_name(key: &Key, name: &str) -> Result<SequenceName, Findi
 }
 
 /// Fails if the sequence is retired.
-pub(crate) fn require_active(found: &SequenceStatusBody) -> Result<(), Finding> {
+pub(crate) fn require_active(found: &SequenceBody) -> Result<(), Finding> {
     if !found.retired {
         return Ok(());
     }

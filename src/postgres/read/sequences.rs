@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use highwater_client::{Client, ClientError, Consistency};
-use highwater_common::wire::{ProblemCode, SequenceStatusBody};
+use highwater_common::wire::{ProblemCode, SequenceBody};
 
 use crate::postgres::decide::group::{Group, Scope};
 use crate::postgres::decide::reading::{Positions, Reading};
@@ -35,9 +35,9 @@ pub(crate) async fn ids(
 pub(crate) async fn shared(
     group: &Group<'_>,
     client: &Client,
-) -> Result<Option<SequenceStatusBody>, ClientError> {
+) -> Result<Option<SequenceBody>, ClientError> {
     let reads = client.reads(Consistency::Linearizable);
-    match reads.status(&group.name).await {
+    match reads.sequence(&group.name).await {
         Ok(found) => Ok(Some(found)),
         Err(error) if has_code(&error, ProblemCode::UnknownSequence) => Ok(None),
         Err(error) => Err(error),

@@ -80,7 +80,7 @@ async fn frozen_node_neither_adds_an_initializer_nor_takes_the_deadline() {
     let client = client_behind_proxy(&url, &mut proxies).await;
     let (status, _) = client
         .changes(Run::Real)
-        .create(&name, &body)
+        .create_sequence(&name, &body)
         .await
         .unwrap();
     assert_eq!(status, ChangeStatus::Uncertain);

@@ -6,7 +6,7 @@ mod stale;
 
 use highwater::RangeCount;
 use highwater_common::health::judge;
-use highwater_common::wire::ClusterStatusBody;
+use highwater_common::wire::ClusterBody;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -155,7 +155,7 @@ async fn page_names_a_node_that_its_peers_cannot_reach() {
     let mut status = wait_for_healthy_status(&url).await;
     status["peer_connection_failures"] = json!([{"node": 2, "unreachable_from": [1, 3]}]);
     status["host_warnings"] = json!([{"node": 2, "source": "threads", "message": "no threads"}]);
-    let parsed: ClusterStatusBody = serde_json::from_value(status.clone()).unwrap();
+    let parsed: ClusterBody = serde_json::from_value(status.clone()).unwrap();
     status["health"] = json!(judge(&parsed));
     mock_status(&mut page, &status).await;
 

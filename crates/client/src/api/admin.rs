@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use highwater_common::sequence::TokenName;
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, SequenceLimitBody,
-    SetSequenceLimitBody,
+    ClusterBody, FinishedRestoreBody, ForcedQuorumBody, SequenceLimitBody, SetSequenceLimitBody,
 };
 use reqwest::Method;
 use tokio::time::timeout;
@@ -35,12 +34,6 @@ impl Client {
         timeout(limit, read(client)).await.ok()
     }
 
-    /// Returns the result of [`Client::cluster`] together with the state of a pending restore.
-    #[doc(hidden)]
-    pub async fn cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
-        self.read_members("/v1/cluster").await?.parse_body(Some)
-    }
-
     /// Returns the cluster's id. Unlike [`Client::cluster`], it does not wait for a frozen member.
     #[doc(hidden)]
     pub async fn cluster_id(&self) -> Result<String, ClientError> {
@@ -51,9 +44,9 @@ impl Client {
         response.parse_body(|status: ClusterBody| Some(status.cluster))
     }
 
-    /// Requests [`Client::cluster_status`] once.
+    /// Requests [`Client::cluster`] once.
     #[doc(hidden)]
-    pub async fn probe_cluster_status(&self) -> Result<ClusterStatusBody, ClientError> {
+    pub async fn probe_cluster_status(&self) -> Result<ClusterBody, ClientError> {
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
         self.call(request.without_retries()).await?.parse_body(Some)
     }

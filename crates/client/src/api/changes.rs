@@ -6,7 +6,7 @@ use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
     AdvanceBody, AdvancedBody, AlterBody, CreateBody, Extended, IdempotencyKey, ImportBody,
     ImportResult, ImportedBody, ImportsBody, Number, ProblemCode, ProblemOutcome, PurgeBody,
-    PurgedBody, SequenceBody, SequenceStatusBody,
+    PurgedBody, SequenceBody,
 };
 use reqwest::{Method, StatusCode};
 
@@ -14,7 +14,6 @@ use crate::attempt::request::{Effect, Request};
 use crate::attempt::response::{ChangeStatus, SuccessResponse};
 use crate::client::Client;
 use crate::types::error::ClientError;
-use crate::types::grant::Created;
 
 /// Whether a change is applied or only previewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,9 +33,9 @@ pub enum Run {
 /// call is cancelled.
 ///
 /// If the response to one attempt is missing and another finds nothing to change, the first may
-/// have made the change. The fields `fresh` and `changed` are then false, and [`Changes::create`]
-/// and [`Changes::import_with_status`] return [`ChangeStatus::Uncertain`]. An advance
-/// has an idempotency key, so its result is certain.
+/// have made the change. The fields `fresh` and `changed` are then false, and
+/// [`Changes::create_sequence`] and [`Changes::import`] return
+/// [`ChangeStatus::Uncertain`]. An advance has an idempotency key, so its result is certain.
 #[derive(Debug, Clone, Copy)]
 pub struct Changes<'a> {
     client: &'a Client,
@@ -72,24 +71,7 @@ impl<'a> Changes<'a> {
         self,
         sequence: &SequenceName,
         settings: &CreateBody,
-    ) -> Result<Created, ClientError> {
-        let (change, status) = self.create(sequence, settings).await?;
-        Ok(Created {
-            fresh: change.is_made(),
-            sequence: status.body,
-        })
-    }
-
-    /// Like [`Changes::create_sequence`], but also reports if the client cannot know whether this
-    /// call created the sequence.
-    ///
-    /// # Errors
-    /// As for [`Changes::create_sequence`].
-    pub async fn create(
-        self,
-        sequence: &SequenceName,
-        settings: &CreateBody,
-    ) -> Result<(ChangeStatus, SequenceStatusBody), ClientError> {
+    ) -> Result<(ChangeStatus, SequenceBody), ClientError> {
         let request = self
             .request(Method::PUT, format!("/v1/sequences/{sequence}"))
             .unchanged_if(|response| response.status() != StatusCode::CREATED);
@@ -116,7 +98,7 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
         changes: &AlterBody,
     ) -> Result<SequenceBody, ClientError> {
-        Ok(self.alter(sequence, changes).await?.body)
+        self.patch(sequence, changes, identity).await
     }
 
     /// Like [`Changes::alter_sequence`], but may raise `max_value` past 2^53 − 1. Calling it
@@ -131,26 +113,6 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
         changes: &AlterBody,
     ) -> Result<SequenceBody, ClientError> {
-        Ok(self.widen(sequence, changes).await?.body)
-    }
-
-    /// Alters a sequence, and returns the whole response.
-    #[doc(hidden)]
-    pub async fn alter(
-        self,
-        sequence: &SequenceName,
-        changes: &AlterBody,
-    ) -> Result<SequenceStatusBody, ClientError> {
-        self.patch(sequence, changes, identity).await
-    }
-
-    /// Widens a sequence, and returns the whole response.
-    #[doc(hidden)]
-    pub async fn widen(
-        self,
-        sequence: &SequenceName,
-        changes: &AlterBody,
-    ) -> Result<SequenceStatusBody, ClientError> {
         let allow = |request: Request| request.with_query("allow_string_ids", "true");
         self.patch(sequence, changes, allow).await
     }
@@ -160,7 +122,7 @@ impl<'a> Changes<'a> {
         sequence: &SequenceName,
         changes: &AlterBody,
         with_options: fn(Request) -> Request,
-    ) -> Result<SequenceStatusBody, ClientError> {
+    ) -> Result<SequenceBody, ClientError> {
         let request = self.request(Method::PATCH, format!("/v1/sequences/{sequence}"));
         let request = with_options(request).with_body(&self.extended(changes));
         let mut invalidation = self.invalidation(InvalidationScope::Settings, [sequence.clone()]);
@@ -177,12 +139,6 @@ impl<'a> Changes<'a> {
         self,
         sequence: &SequenceName,
     ) -> Result<SequenceBody, ClientError> {
-        Ok(self.retire(sequence).await?.body)
-    }
-
-    /// Retires a sequence, and returns the whole response.
-    #[doc(hidden)]
-    pub async fn retire(self, sequence: &SequenceName) -> Result<SequenceStatusBody, ClientError> {
         let request = self.request(Method::DELETE, format!("/v1/sequences/{sequence}"));
         let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
         invalidation.call(request).await?.parse_body(Some)
@@ -263,17 +219,7 @@ impl<'a> Changes<'a> {
     /// Any [`ClientError`], which applies to the whole list. [`ClientError::outcome`] reports
     /// whether the import may have been applied. If the cluster rejects the list,
     /// [`ClientError::position`] identifies the invalid entry.
-    pub async fn import(self, sequences: &[ImportBody]) -> Result<Vec<ImportedBody>, ClientError> {
-        let (_change, imported) = self.import_with_status(sequences).await?;
-        Ok(imported)
-    }
-
-    /// Like [`Changes::import`], but also reports if the client cannot know whether this call
-    /// imported the entries that it found unchanged.
-    ///
-    /// # Errors
-    /// As for [`Changes::import`].
-    pub async fn import_with_status(
+    pub async fn import(
         self,
         sequences: &[ImportBody],
     ) -> Result<(ChangeStatus, Vec<ImportedBody>), ClientError> {
@@ -281,7 +227,7 @@ impl<'a> Changes<'a> {
         self.send_import(request, sequences).await
     }
 
-    /// Like [`Changes::import_with_status`], for a caller that has chosen the next values. The marks
+    /// Like [`Changes::import`], for a caller that has chosen the next values. The marks
     /// are therefore not rounded up.
     #[doc(hidden)]
     pub async fn import_exact(
@@ -295,7 +241,7 @@ impl<'a> Changes<'a> {
             Err(ClientError::Refused { problem })
                 if ProblemCode::of(&problem) == Some(ProblemCode::InvalidQuery) =>
             {
-                self.import_with_status(sequences).await
+                self.import(sequences).await
             }
             imported => imported,
         }

@@ -3,9 +3,7 @@
 use std::num::NonZeroU32;
 
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{
-    SequenceBody, SequenceStatusBody, SequenceStatusesBody, SequencesBody, Urgency,
-};
+use highwater_common::wire::{SequenceBody, SequencesBody, Urgency};
 use reqwest::Method;
 
 use crate::attempt::request::{Effect, Request};
@@ -58,14 +56,6 @@ impl<'a> Reads<'a> {
     /// [`ClientError::Refused`] if the sequence does not exist. [`ClientError::Unavailable`] if no
     /// node serves the read.
     pub async fn sequence(self, sequence: &SequenceName) -> Result<SequenceBody, ClientError> {
-        Ok(self.status(sequence).await?.body)
-    }
-
-    /// Like [`Reads::sequence`], but also returns the layout of a time-based sequence.
-    ///
-    /// # Errors
-    /// As for [`Reads::sequence`].
-    pub async fn status(self, sequence: &SequenceName) -> Result<SequenceStatusBody, ClientError> {
         self.status_with(sequence, Urgency::Needed).await
     }
 
@@ -73,7 +63,7 @@ impl<'a> Reads<'a> {
         self,
         sequence: &SequenceName,
         urgency: Urgency,
-    ) -> Result<SequenceStatusBody, ClientError> {
+    ) -> Result<SequenceBody, ClientError> {
         let request = self.request(format!("/v1/sequences/{sequence}"));
         self.client
             .call(request.with_urgency(urgency))
@@ -87,19 +77,6 @@ impl<'a> Reads<'a> {
     /// # Errors
     /// [`ClientError::Unavailable`] if no node serves the read.
     pub async fn list_sequences(self, query: &ListQuery) -> Result<SequencesBody, ClientError> {
-        let SequenceStatusesBody { sequences, next } = self.list_statuses(query).await?;
-        let sequences = sequences.into_iter().map(|status| status.body).collect();
-        Ok(SequencesBody { sequences, next })
-    }
-
-    /// Like [`Reads::list_sequences`], but also returns the layouts of time-based sequences.
-    ///
-    /// # Errors
-    /// As for [`Reads::list_sequences`].
-    pub async fn list_statuses(
-        self,
-        query: &ListQuery,
-    ) -> Result<SequenceStatusesBody, ClientError> {
         let mut request = self.request("/v1/sequences".to_owned());
         let ListQuery {
             prefix,
@@ -128,7 +105,7 @@ impl<'a> Reads<'a> {
         self,
         prefix: Option<&SequenceName>,
         limit: usize,
-    ) -> Result<Vec<SequenceStatusBody>, ClientError> {
+    ) -> Result<Vec<SequenceBody>, ClientError> {
         let mut request = self
             .request("/v1/sequences".to_owned())
             .with_query("order", "exhaustion")
@@ -137,7 +114,7 @@ impl<'a> Reads<'a> {
             request = request.with_query("prefix", prefix.as_str());
         }
         let response = self.client.call(request).await?;
-        response.parse_body(|page: SequenceStatusesBody| Some(page.sequences))
+        response.parse_body(|page: SequencesBody| Some(page.sequences))
     }
 
     fn request(self, path: String) -> Request {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use highwater_common::health::Members;
 use highwater_common::wire::{
-    ClusterStatusBody, MemberBody, MemberDisk, MemberRole, TransferBody, TransferredBody,
+    ClusterBody, MemberBody, MemberDisk, MemberRole, TransferBody, TransferredBody,
 };
 use reqwest::Method;
 use tokio::time::Instant;
@@ -59,8 +59,8 @@ impl Client {
         let timeout = (self.deadline / 4).clamp(NODE_TIMEOUT_MIN, STATUS_TIMEOUT);
         let request = Request::new(Method::GET, "/v1/cluster".to_owned(), Effect::None);
         let response = self.call(request.with_node_timeout(timeout)).await?;
-        let status = response.peek_body::<ClusterStatusBody>();
-        let Some(status) = status.filter(|status| status.cluster.leader.is_some()) else {
+        let status = response.peek_body::<ClusterBody>();
+        let Some(status) = status.filter(|status| status.leader.is_some()) else {
             return Ok(None);
         };
         let members = Members::of(&status);

@@ -125,9 +125,12 @@ impl Client {
         sequence: &SequenceName,
         settings: &CreateBody,
     ) -> Result<Created, ClientError> {
-        self.changes(Run::Real)
-            .create_sequence(sequence, settings)
-            .await
+        let changes = self.changes(Run::Real);
+        let (change, sequence) = changes.create_sequence(sequence, settings).await?;
+        Ok(Created {
+            fresh: change.is_made(),
+            sequence,
+        })
     }
 
     /// Changes a sequence's settings. See [`Changes::alter_sequence`].
@@ -191,7 +194,8 @@ impl Client {
     /// Any [`ClientError`]. [`ClientError::outcome`] reports whether the import may have been
     /// applied.
     pub async fn import(&self, sequences: &[ImportBody]) -> Result<Vec<ImportedBody>, ClientError> {
-        self.changes(Run::Real).import(sequences).await
+        let (_change, imported) = self.changes(Run::Real).import(sequences).await?;
+        Ok(imported)
     }
 
     /// Returns a sequence's settings and state, using a linearizable read. See [`Reads::sequence`].

@@ -13,7 +13,6 @@ use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::{
     AdvanceBody, AdvancedBody, CreateBody, Extended, GrantBody, GrantsBody, KEY_HEADER, LeaseBody,
     LeasePartBody, Number, Problem, ProblemOutcome, REPLAYED_HEADER, SequenceBody,
-    SequenceStatusBody,
 };
 use reqwest::{Method, Request, Response, StatusCode};
 use serde::Serialize;
@@ -327,7 +326,7 @@ fn settings(body: &CreateBody, time: Option<TimeLayout>) -> Result<Settings, Rej
     Ok(settings.with_cache(number(body.cache, default.cache())?))
 }
 
-fn describe(name: &SequenceName, entry: &FakeSequence) -> SequenceStatusBody {
+fn describe(name: &SequenceName, entry: &FakeSequence) -> SequenceBody {
     let FakeSequence {
         settings,
         time,
@@ -337,7 +336,8 @@ fn describe(name: &SequenceName, entry: &FakeSequence) -> SequenceStatusBody {
     let all = settings.remaining_above(None);
     let left = settings.remaining_above(entry.position());
     let used = u32::try_from((all - left) * 1_000_000 / all.max(1)).unwrap_or(u32::MAX);
-    let body = SequenceBody {
+    let ahead_ms = time.map(|layout| layout.lead_ms(*high, unix_ms()));
+    SequenceBody {
         sequence: name.clone(),
         start: to_number(settings.start()),
         increment: settings.increment().get().into(),
@@ -352,10 +352,6 @@ fn describe(name: &SequenceName, entry: &FakeSequence) -> SequenceStatusBody {
         exhausted_in_seconds: None,
         retired: false,
         index: None,
-    };
-    let ahead_ms = time.map(|layout| layout.lead_ms(*high, unix_ms()));
-    SequenceStatusBody {
-        body,
         time: *time,
         ahead_ms,
     }

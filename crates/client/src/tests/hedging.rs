@@ -76,7 +76,7 @@ async fn call_reports_no_change_only_if_no_attempt_may_have_made_one() {
         let changes = client.changes(Run::Real);
 
         let removed = client.members().apply(MemberChange::Remove(2)).await;
-        let imported = changes.import_with_status(std::slice::from_ref(&mark));
+        let imported = changes.import(std::slice::from_ref(&mark));
         let (status, entries) = imported.await.unwrap();
 
         assert_eq!(removed.unwrap(), expected);

@@ -16,7 +16,6 @@ use highwater_common::sequence::{RangeCount, SequenceName};
 use highwater_common::wire::{
     ClusterBody, ImportBody, MemberBody, MemberRole, Problem, ProblemOutcome, Urgency,
 };
-use reqwest::Method;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -24,7 +23,7 @@ use tokio::task::JoinSet;
 use self::stub::{Reply, Stub, http_reply, member_of, read_request};
 use super::*;
 use crate::attempt::last_error::LastErrorResponse;
-use crate::attempt::request::{Effect, Request};
+use crate::attempt::request::Effect;
 
 fn granted() -> Reply {
     Reply::Http {
@@ -629,6 +628,7 @@ async fn client_fails_over_to_a_learned_node() {
         members: vec![member],
         tolerates_loss_of: Some(1),
         feature_level: 1,
+        ..ClusterBody::default()
     };
     let body = serde_json::to_string(&body).unwrap();
     let given = Stub::start([http_reply(200, &body), Reply::Close]).await;

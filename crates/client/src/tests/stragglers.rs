@@ -111,7 +111,10 @@ async fn create(first_host: &str) -> (ChangeStatus, Duration) {
     let name = "photos".parse().unwrap();
     let began = Instant::now();
     let changes = client.changes(Run::Real);
-    let (status, _) = changes.create(&name, &CreateBody::default()).await.unwrap();
+    let (status, _) = changes
+        .create_sequence(&name, &CreateBody::default())
+        .await
+        .unwrap();
     (status, began.elapsed())
 }
 
@@ -170,15 +173,11 @@ async fn cached_refill_waits_only_if_another_attempt_may_have_the_last_ids() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn frozen_node_does_not_make_an_advance_without_effect_send_a_key() {
+async fn advance_has_a_key_even_if_the_mark_has_reached_its_target() {
     let name = "photos".parse().unwrap();
-    for (to, has_key) in [(10, false), (11, true)] {
-        let began = Instant::now();
 
-        let advanced = client_with_first("silent").advance(&name, to).await;
+    let advanced = client_with_first("silent").advance(&name, 10).await;
 
-        // The host reports a change if the request has a key.
-        assert_eq!(advanced.unwrap().changed, has_key);
-        assert!(began.elapsed() < BRIEF);
-    }
+    // The host reports a change if the request has a key.
+    assert!(advanced.unwrap().changed);
 }

@@ -13,9 +13,7 @@
 mod verdict;
 
 pub use self::verdict::{judge, quorum_loss};
-use crate::wire::{
-    ClusterStatusBody, MemberBody, MemberDisk, MemberRole, PeerConnectionFailureBody,
-};
+use crate::wire::{ClusterBody, MemberBody, MemberDisk, MemberRole, PeerConnectionFailureBody};
 
 /// The maximum lag, in entries, of a member that has caught up. It is far above the lag of a busy
 /// or distant follower, and takes only a few round trips to replicate. A member with a higher lag
@@ -115,9 +113,9 @@ pub struct Members<'a> {
 
 impl<'a> Members<'a> {
     /// Returns the members of a cluster's status.
-    pub fn of(status: &'a ClusterStatusBody) -> Self {
+    pub fn of(status: &'a ClusterBody) -> Self {
         Self {
-            list: &status.cluster.members,
+            list: &status.members,
             stalled: &status.stalled_members,
             lagging: &status.lagging_members,
             late: &status.late_members,

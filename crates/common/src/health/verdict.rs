@@ -7,14 +7,14 @@ mod tests;
 
 use super::{Failure, Members};
 use crate::wire::{
-    ClusterStatusBody, HealthBody, HealthProblemBody, HealthProblemKind as Kind, HealthVerdict,
+    ClusterBody, HealthBody, HealthProblemBody, HealthProblemKind as Kind, HealthVerdict,
     HostWarningBody, MemberBody, MemberDisk, MemberRole, PeerConnectionFailureBody,
 };
 
 /// Returns the verdict on a status, its reasons and the number of voters that may fail.
 ///
 /// A late status reply is no evidence of a failure, so such a member counts as available.
-pub fn judge(status: &ClusterStatusBody) -> HealthBody {
+pub fn judge(status: &ClusterBody) -> HealthBody {
     let outages = outages(status);
     let impairments = impairments(status);
     let verdict = if !outages.is_empty() {
@@ -32,7 +32,7 @@ pub fn judge(status: &ClusterStatusBody) -> HealthBody {
         reachable_voters: voters.reachable(),
         available_voters: voters.available().count(),
         quorum: voters.quorum(),
-        tolerates_loss_of: status.cluster.leader.map(|_| spare),
+        tolerates_loss_of: status.leader.map(|_| spare),
         problems: [outages, impairments].concat(),
     }
 }
@@ -54,27 +54,27 @@ pub fn quorum_loss(members: Members<'_>) -> Option<String> {
 }
 
 /// Returns the reasons why the cluster cannot grant ids.
-fn outages(status: &ClusterStatusBody) -> Vec<HealthProblemBody> {
+fn outages(status: &ClusterBody) -> Vec<HealthProblemBody> {
     let wait = status.restore_wait.clone();
     let wait = wait.map(|message| of_cluster(Kind::RestoreWait, message));
     wait.into_iter().chain(leadership_outage(status)).collect()
 }
 
-fn leadership_outage(status: &ClusterStatusBody) -> Option<HealthProblemBody> {
+fn leadership_outage(status: &ClusterBody) -> Option<HealthProblemBody> {
     if let Some(message) = quorum_loss(Members::of(status)) {
         return Some(of_cluster(Kind::QuorumLost, message));
     }
-    if status.cluster.leader.is_none() {
+    if status.leader.is_none() {
         return Some(of_cluster(Kind::NoLeader, "the cluster has no leader"));
     }
-    let mut members = status.cluster.members.iter();
+    let mut members = status.members.iter();
     let leader = members.find(|member| member.role == MemberRole::Leader)?;
     let is_full = leader.disk == Some(MemberDisk::Full);
     is_full.then(|| of_node(Kind::LeaderDiskFull, leader.id, "the leader rejects writes"))
 }
 
 /// Returns the problems that need attention, but let the cluster grant ids.
-fn impairments(status: &ClusterStatusBody) -> Vec<HealthProblemBody> {
+fn impairments(status: &ClusterBody) -> Vec<HealthProblemBody> {
     let members = Members::of(status);
     let listed = members.list.iter();
     let mut problems: Vec<_> = listed
@@ -88,7 +88,7 @@ fn impairments(status: &ClusterStatusBody) -> Vec<HealthProblemBody> {
     }
     // These members stay connected only as long as their open connections last.
     for failure in &status.peer_tls_failures {
-        let own = status.cluster.node;
+        let own = status.node;
         let node = failure.node;
         let reason = &failure.reason;
         let message = format!("node {own} cannot reconnect to node {node}: {reason}");

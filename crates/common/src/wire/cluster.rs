@@ -2,11 +2,16 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::{
+    HealthBody, HostWarningBody, MemberRatesBody, PeerConnectionFailureBody, PeerTlsFailureBody,
+    RestoreBody,
+};
+
 /// The request header in which a client names its cluster.
 pub const CLUSTER_HEADER: &str = "highwater-cluster";
 
 /// The response to `GET /v1/cluster`. Unknown values are null.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
 pub struct ClusterBody {
     /// The cluster's id.
@@ -27,6 +32,60 @@ pub struct ClusterBody {
     pub tolerates_loss_of: Option<u64>,
     /// The active feature level, which determines the commands that the log may contain.
     pub feature_level: u32,
+    /// The verdict on the cluster's health. A node before release 0.10.0 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<HealthBody>,
+    /// Present if a restore affects sequences that are created from now on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreBody>,
+    /// The reason why a restored cluster grants no ids yet, and the fix. Omitted once it grants.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_wait: Option<String>,
+    /// The reachable members to which the responding node cannot open a new peer connection.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peer_tls_failures: Vec<PeerTlsFailureBody>,
+    /// The running members to which other members have been unable to connect, or to send
+    /// full-size packets, for a few seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub peer_connection_failures: Vec<PeerConnectionFailureBody>,
+    /// The problems of the members' hosts, for each member that the responding node reaches.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub host_warnings: Vec<HostWarningBody>,
+    /// The ids of the members that respond, but have stopped acknowledging the log entries that wait
+    /// for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled_members: Vec<u64>,
+    /// The ids of the members that are catching up, and lack a log entry that has waited for 5 seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lagging_members: Vec<u64>,
+    /// The ids of the members whose reply is late, but which are still in contact. Their `reachable`
+    /// is false, and their other fields are the last known ones.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub late_members: Vec<u64>,
+    /// The members' rates without rounding. Omits a member whose status is unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rates: Vec<MemberRatesBody>,
+}
+
+impl ClusterBody {
+    /// Returns the node's verdict.
+    ///
+    /// # Errors
+    /// [`OutdatedNode`] if the responding node is too old to report one.
+    pub fn health(&self) -> Result<&HealthBody, OutdatedNode> {
+        let node = self.node;
+        self.health.as_ref().ok_or(OutdatedNode { node })
+    }
+}
+
+/// The error for a status from a node before release 0.10.0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "node {node} runs a release before 0.10.0, which this version does not support; upgrade the \
+     nodes as docs/operate/upgrade.md describes"
+)]
+pub struct OutdatedNode {
+    node: u64,
 }
 
 /// The status of one cluster member.

@@ -132,6 +132,9 @@ hints! {
     }
 }
 
+/// The `detail` for a request without a token. The command line selects its hint by this text.
+pub const MISSING_TOKEN: &str = "this node requires authentication, and the request has no token";
+
 /// The hint for a missing sequence in a request that would create others with different settings.
 pub const CREATE_SEPARATELY: &str = "lease from this sequence in a separate request first";
 /// The hint for recreating a retired sequence with a higher maximum during a pending restore.

@@ -9,7 +9,6 @@ mod code;
 mod column;
 mod column_type;
 mod extended;
-pub mod facts;
 mod health;
 pub mod hint;
 mod import;
@@ -18,20 +17,19 @@ mod number;
 mod purge;
 #[cfg(feature = "test-util")]
 mod schema;
-mod status;
 mod token;
 mod urgency;
 
 pub use admin::{
-    ClusterStatusBody, FinishedRestoreBody, ForcedQuorumBody, HostWarningBody, MemberRatesBody,
-    OutdatedNode, PeerConnectionFailureBody, PeerTlsFailureBody, RestoreBody, SequenceLimitBody,
+    FinishedRestoreBody, ForcedQuorumBody, HostWarningBody, MemberRatesBody,
+    PeerConnectionFailureBody, PeerTlsFailureBody, RestoreBody, SequenceLimitBody,
     SetSequenceLimitBody,
 };
 pub use agent::{DiscardedBody, NextBody, ReadyBody, RemainingBody};
 pub use cluster::{
     AdmitBody, AdmittedBody, AdmittedMemberBody, CLUSTER_HEADER, ClusterBody, MemberBody,
-    MemberChangedBody, MemberDisk, MemberRole, MembersBody, ReplaceBody, TransferBody,
-    TransferredBody,
+    MemberChangedBody, MemberDisk, MemberRole, MembersBody, OutdatedNode, ReplaceBody,
+    TransferBody, TransferredBody,
 };
 pub use code::ProblemCode;
 pub use column::Column;
@@ -45,13 +43,12 @@ pub use key::{
 };
 pub use number::Number;
 pub use purge::{PurgeBody, PurgedBody};
-pub use status::{SequenceStatusBody, SequenceStatusesBody};
 pub use token::{PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 pub use urgency::{OPTIONAL_HEADER, Urgency};
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::sequence::SequenceName;
+use crate::sequence::{SequenceName, TimeLayout};
 
 /// Deserializes an optional field and rejects an explicit null. A null may be a value that the
 /// client lost, and must not silently select the default.
@@ -208,6 +205,13 @@ pub struct SequenceBody {
     pub retired: bool,
     /// The Raft log index of the last grant or reservation. Null before the first one.
     pub index: Option<u64>,
+    /// The layout of a time-based sequence. Omitted for a counter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub time: Option<TimeLayout>,
+    /// The milliseconds by which the high-water mark of a time-based sequence leads the cluster's
+    /// clock. Omitted for a counter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ahead_ms: Option<u64>,
 }
 
 /// The response to `GET /v1/sequences`: one page of sequences, ordered by name.

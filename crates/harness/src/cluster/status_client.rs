@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use highwater_client::connections::{Connections, Security};
-use highwater_common::wire::{ClusterBody, ClusterStatusBody};
+use highwater_common::wire::ClusterBody;
 use reqwest::header::{AUTHORIZATION, HeaderValue};
 use reqwest::{Method, Response};
 use serde::de::DeserializeOwned;
@@ -138,11 +138,11 @@ impl StatusClient {
     pub(crate) async fn count_fully_connected(&self) -> usize {
         let request = self.nodes.iter().map(async |(_, url)| {
             let url = format!("{url}/v1/cluster");
-            self.get_json::<ClusterStatusBody>(&url).await
+            self.get_json::<ClusterBody>(&url).await
         });
         let statuses = join_all(request).await.into_iter().flatten();
         let connected = statuses.filter(|status| {
-            let mut members = status.cluster.members.iter();
+            let mut members = status.members.iter();
             status.peer_connection_failures.is_empty()
                 && members.all(|member| member.reachable == Some(true))
         });

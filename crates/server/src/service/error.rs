@@ -5,7 +5,7 @@
 //! keep these two distinct in its own error format.
 
 use highwater_common::sequence::IdForm;
-use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome, facts, hint};
+use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome, hint};
 
 use super::purge::UnsafePurge;
 use super::quota::QuotaError;
@@ -56,7 +56,7 @@ pub(crate) enum ServiceError {
     #[error("the new cluster is waiting for {0}")]
     Forming(String),
     /// An `--auto-join` node has no data. With any other error, a node may belong to a cluster.
-    #[error("{}", facts::WAITING_FOR_CLUSTER)]
+    #[error("this node has no data and is waiting for a cluster")]
     NoCluster,
     /// An `--auto-join` node has the permission of `highwater init`.
     #[error("this node is about to start a new cluster in data directory {0}")]

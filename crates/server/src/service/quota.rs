@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use highwater_common::sequence::{RangeCount, Scope, SequenceName, TokenLimits};
 use highwater_common::sync::IgnorePoison as _;
-use highwater_common::wire::{Urgency, facts};
+use highwater_common::wire::Urgency;
 use tokio::time::Instant;
 
 use super::key_shares::KeyUsage;
@@ -53,7 +53,7 @@ pub(crate) enum QuotaError {
         wait: Duration,
     },
     /// The rate of leased values is exceeded.
-    #[error("{}", facts::id_rate_exceeded(limit.get()))]
+    #[error("rate limit exceeded: more than {limit} ids per second")]
     Ids {
         /// Values per second.
         limit: NonZeroU64,
@@ -61,7 +61,7 @@ pub(crate) enum QuotaError {
         wait: Duration,
     },
     /// The lease is too large ever to be served.
-    #[error("{}", facts::lease_exceeds_quota(*requested, *limit))]
+    #[error("a lease of {requested} ids exceeds the quota: lease at most {limit} per request")]
     Lease {
         /// The number of values requested.
         requested: u64,

@@ -6,8 +6,7 @@ use std::time::Duration;
 use futures::future::join;
 use highwater_common::health::{Failure, judge};
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, HealthBody, HostWarningBody, MemberRatesBody,
-    PeerTlsFailureBody, RestoreBody,
+    ClusterBody, HealthBody, HostWarningBody, MemberRatesBody, PeerTlsFailureBody, RestoreBody,
 };
 use tokio::time::Instant;
 
@@ -28,7 +27,7 @@ impl ServiceHandle {
     pub(crate) async fn cluster_status(
         &self,
         context: RequestContext<'_>,
-    ) -> Result<ClusterStatusBody, ServiceError> {
+    ) -> Result<ClusterBody, ServiceError> {
         let service = self.running()?;
         service.check_history()?;
         let monitor = &service.consensus.monitor;
@@ -54,7 +53,7 @@ impl Service {
         &self,
         view: &ClusterView,
         tls_failures: BTreeMap<NodeId, String>,
-    ) -> ClusterStatusBody {
+    ) -> ClusterBody {
         let list = MemberList::of(view);
         let with_failure = |ids: &[u64], failure| {
             let ids = ids.iter().copied();
@@ -73,17 +72,15 @@ impl Service {
             .collect();
         let tables = self.consensus.tables();
         let restore_wait = self.consensus.membership.restore_gate.check().err();
-        let mut status = ClusterStatusBody {
-            cluster: ClusterBody {
-                cluster: self.cluster.to_string(),
-                epoch: self.epoch(),
-                node: self.consensus.node().get(),
-                leader: view.leader.map(NodeId::get),
-                term: view.term,
-                members: list.members,
-                tolerates_loss_of: None,
-                feature_level: tables.level().get(),
-            },
+        let mut status = ClusterBody {
+            cluster: self.cluster.to_string(),
+            epoch: self.epoch(),
+            node: self.consensus.node().get(),
+            leader: view.leader.map(NodeId::get),
+            term: view.term,
+            members: list.members,
+            tolerates_loss_of: None,
+            feature_level: tables.level().get(),
             health: None,
             restore: tables.with_table(|table| describe_restore(table.restore_steps())),
             restore_wait: restore_wait.map(|wait| format!("{wait}; {}", wait.advice())),
@@ -96,7 +93,7 @@ impl Service {
             rates: self.describe_rates(view),
         };
         let health = judge(&status);
-        status.cluster.tolerates_loss_of = health.tolerates_loss_of;
+        status.tolerates_loss_of = health.tolerates_loss_of;
         status.health = Some(health);
         status
     }

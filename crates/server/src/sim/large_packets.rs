@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use highwater_common::health::Members;
-use highwater_common::wire::{ClusterStatusBody, HealthProblemKind};
+use highwater_common::wire::{ClusterBody, HealthProblemKind};
 use reqwest::{Method, Request};
 
 use super::failover::Cluster;
@@ -48,9 +48,9 @@ fn propose_large_entry(cluster: &mut Cluster) {
     assert!(!status.is_client_error(), "{status}");
 }
 
-fn status_at(cluster: &mut Cluster, node: u64) -> ClusterStatusBody {
+fn status_at(cluster: &mut Cluster, node: u64) -> ClusterBody {
     let client = workers::client([node].into_iter());
-    cluster.run_client(async move { client.cluster_status().await.unwrap() })
+    cluster.run_client(async move { client.cluster().await.unwrap() })
 }
 
 fn assert_majority_takes_over(nodes: u64, beside_leader: usize, limit: usize) {
@@ -145,7 +145,7 @@ fn follower_that_acknowledges_no_entries_is_unavailable_until_it_does() {
         for node in 1..=3 {
             let status = status_at(&mut cluster, node);
             assert_eq!(status.stalled_members, [stalled]);
-            assert_eq!(status.cluster.tolerates_loss_of, Some(0));
+            assert_eq!(status.tolerates_loss_of, Some(0));
             let (code, body) = request(&mut cluster, node, Method::GET, "/readyz");
             assert_eq!(code == 200, node != stalled, "{body}");
         }
@@ -207,7 +207,7 @@ fn leader_cannot_be_spared_if_its_followers_lose_each_others_large_packets() {
         let voters = Members::of(&status).voters();
         let losable: Vec<u64> = (1..=3).filter(|id| voters.can_lose(*id)).collect();
         assert_eq!(losable, followers);
-        assert_eq!(status.cluster.tolerates_loss_of, Some(0));
+        assert_eq!(status.tolerates_loss_of, Some(0));
 
         cluster.run_idle_ms(WARNING_MS);
         let status = status_at(&mut cluster, leader);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use highwater_common::health::Members;
-use highwater_common::wire::{ClusterStatusBody, HealthProblemKind, HealthVerdict};
+use highwater_common::wire::{ClusterBody, HealthProblemKind, HealthVerdict};
 use reqwest::Method;
 
 use super::failover::Cluster;
@@ -17,7 +17,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(60);
 const POLL_MS: u64 = 3_000;
 
 /// The timeout is shorter than a round trip, so every reply is late.
-fn hurried_status(cluster: &mut Cluster, node: u64) -> ClusterStatusBody {
+fn hurried_status(cluster: &mut Cluster, node: u64) -> ClusterBody {
     let (code, body) = request(cluster, node, Method::GET, "/v1/cluster?timeout=20ms");
     assert_eq!(code, 200, "{body}");
     serde_json::from_str(&body).unwrap()
@@ -38,19 +38,15 @@ fn late_replies_leave_the_cluster_healthy_and_hide_no_dead_node() {
         for node in observers {
             let status = hurried_status(&mut cluster, node);
 
-            assert_eq!(status.cluster.leader, Some(leader), "{status:?}");
+            assert_eq!(status.leader, Some(leader), "{status:?}");
             assert_eq!(
                 status.health().unwrap().verdict,
                 HealthVerdict::Healthy,
                 "{status:?}"
             );
-            assert_eq!(status.cluster.tolerates_loss_of, Some(1));
+            assert_eq!(status.tolerates_loss_of, Some(1));
             // A decision still needs the replies.
-            assert!(
-                !Members::listed(&status.cluster.members)
-                    .voters()
-                    .has_quorum()
-            );
+            assert!(!Members::listed(&status.members).voters().has_quorum());
             assert!(!Members::of(&status).voters().can_lose(followers[0]));
         }
 

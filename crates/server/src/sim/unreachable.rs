@@ -47,7 +47,7 @@ pub(super) fn request(
 
 fn connection_failures(cluster: &mut Cluster, node: u64) -> Vec<PeerConnectionFailureBody> {
     let client = workers::client([node].into_iter());
-    let status = cluster.run_client(async move { client.cluster_status().await.unwrap() });
+    let status = cluster.run_client(async move { client.cluster().await.unwrap() });
     status.peer_connection_failures
 }
 

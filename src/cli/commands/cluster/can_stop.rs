@@ -2,9 +2,7 @@
 //! without node N, and whether the node could rejoin.
 
 use highwater_common::health::Members;
-use highwater_common::wire::{
-    ClusterStatusBody, HealthBody, HealthProblemKind, MemberDisk, MemberRole,
-};
+use highwater_common::wire::{ClusterBody, HealthBody, HealthProblemKind, MemberDisk, MemberRole};
 use serde::Serialize;
 
 use crate::cli::error::Exit;
@@ -29,12 +27,8 @@ const LEARNER_WITHOUT_QUORUM: &str =
 
 impl CanStop {
     /// Decides whether `node` can be stopped. Returns `None` if it is not a member.
-    pub(super) fn of(node: u64, status: &ClusterStatusBody, health: &HealthBody) -> Option<Self> {
-        let member = status
-            .cluster
-            .members
-            .iter()
-            .find(|member| member.id == node)?;
+    pub(super) fn of(node: u64, status: &ClusterBody, health: &HealthBody) -> Option<Self> {
+        let member = status.members.iter().find(|member| member.id == node)?;
         let (can_stop, reason) = evaluate(node, status, health);
         let verdict = match (can_stop, member.role) {
             (true, _) => CAN_STOP,
@@ -76,9 +70,8 @@ impl CanStop {
     }
 }
 
-fn evaluate(node: u64, status: &ClusterStatusBody, health: &HealthBody) -> (bool, String) {
-    let cluster = &status.cluster;
-    if cluster.leader.is_none() {
+fn evaluate(node: u64, status: &ClusterBody, health: &HealthBody) -> (bool, String) {
+    if status.leader.is_none() {
         return (false, Check::of(health).reason());
     }
     let voters = Members::of(status).voters();
@@ -107,7 +100,7 @@ fn evaluate(node: u64, status: &ClusterStatusBody, health: &HealthBody) -> (bool
         );
     }
     // A voter with a full disk persists entries, but as the leader it would reject writes.
-    let mut successors = cluster.members.iter().filter(|it| others.contains(&it.id));
+    let mut successors = status.members.iter().filter(|it| others.contains(&it.id));
     if successors.all(|member| member.disk == Some(MemberDisk::Full)) {
         return (false, format!("{reason}, but all of them have a full disk"));
     }
@@ -132,8 +125,8 @@ mod tests {
     }
 
     /// Builds a cluster status with the given leader and members.
-    fn cluster(leader: Option<u64>, members: Vec<MemberBody>) -> ClusterStatusBody {
-        ClusterStatusBody::from(ClusterBody {
+    fn cluster(leader: Option<u64>, members: Vec<MemberBody>) -> ClusterBody {
+        ClusterBody {
             cluster: "c".to_owned(),
             epoch: 1,
             node: 1,
@@ -142,7 +135,8 @@ mod tests {
             members,
             tolerates_loss_of: None,
             feature_level: 1,
-        })
+            ..ClusterBody::default()
+        }
     }
 
     fn can_stop(node: u64, status: &ClusterBody) -> Option<CanStop> {
@@ -217,7 +211,7 @@ mod tests {
 
     #[test]
     fn voter_that_acknowledges_no_entries_does_not_count_toward_quorum() {
-        let status = ClusterStatusBody {
+        let status = ClusterBody {
             stalled_members: vec![3],
             ..cluster(Some(1), three([Some(0), Some(0), Some(1)]))
         };
@@ -252,7 +246,7 @@ mod tests {
 
     #[test]
     fn node_cannot_stop_if_the_remaining_voters_are_not_connected() {
-        let status = ClusterStatusBody {
+        let status = ClusterBody {
             peer_connection_failures: vec![PeerConnectionFailureBody {
                 node: 3,
                 unreachable_from: vec![2],

@@ -8,8 +8,8 @@ use highwater_client::ChangeStatus;
 use highwater_common::health::Members;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, FinishedRestoreBody, HealthBody, HealthProblemKind,
-    HealthVerdict, MemberBody, RestoreBody,
+    ClusterBody, FinishedRestoreBody, HealthBody, HealthProblemKind, HealthVerdict, MemberBody,
+    RestoreBody,
 };
 
 use self::can_stop::CanStop;
@@ -121,9 +121,9 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             can_stop,
             connect,
         } => {
-            let status = block_on(connect.unpinned_client()?.cluster_status())??;
+            let status = block_on(connect.unpinned_client()?.cluster())??;
             let pin = connect.pin();
-            pin.warn_of_mismatch(&status.cluster.cluster, output);
+            pin.warn_of_mismatch(&status.cluster, output);
             let health = status.health()?;
             if *check {
                 let check = Check::of(health);
@@ -216,7 +216,7 @@ fn finished_text(change: ChangeStatus, finished: &FinishedRestoreBody) -> String
     )
 }
 
-fn text(status: &ClusterStatusBody, health: &HealthBody) -> String {
+fn text(status: &ClusterBody, health: &HealthBody) -> String {
     let ClusterBody {
         cluster: id,
         epoch,
@@ -224,9 +224,9 @@ fn text(status: &ClusterStatusBody, health: &HealthBody) -> String {
         leader,
         term,
         members,
-        tolerates_loss_of: _,
         feature_level,
-    } = &status.cluster;
+        ..
+    } = status;
     let leader = match leader {
         None => "no leader".to_owned(),
         Some(_) if health.has(HealthProblemKind::QuorumLost) => "no quorum".to_owned(),
@@ -336,6 +336,7 @@ mod tests {
             }],
             tolerates_loss_of: None,
             feature_level: 1,
+            ..ClusterBody::default()
         };
 
         let health = highwater_common::health::judge(&cluster);

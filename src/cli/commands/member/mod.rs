@@ -385,10 +385,10 @@ impl MemberClient<'_> {
             return;
         }
         // The error is still correct without the failures.
-        let Ok(status) = self.client.cluster_status().await else {
+        let Ok(status) = self.client.cluster().await else {
             return;
         };
-        for member in &status.cluster.members {
+        for member in &status.members {
             if let Some(failure) = Members::of(&status).failure(member) {
                 let clause = format!("; node {} {}", member.id, failure.text());
                 problem.detail.push_str(&clause);

@@ -3,7 +3,7 @@
 
 use highwater_client::ClientError;
 use highwater_common::sequence::TimeLayout;
-use highwater_common::wire::{AlterBody, ColumnType, Number, SequenceStatusBody, hint};
+use highwater_common::wire::{AlterBody, ColumnType, Number, SequenceBody, hint};
 
 use super::{Change, column};
 use crate::cli::args::{block_on, parse_absolute};
@@ -75,12 +75,12 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
 }
 
 /// Alters the sequence. If that would widen it, asks the user at the terminal.
-fn alter(args: &Args, body: &AlterBody, output: &Output) -> Result<SequenceStatusBody, CliError> {
+fn alter(args: &Args, body: &AlterBody, output: &Output) -> Result<SequenceBody, CliError> {
     let change = &args.change;
     let name = &args.change.sequence;
     let client = change.connect.client()?;
     let changes = client.changes(change.run()).with_time(args.settings.time);
-    match block_on(changes.alter(name, body))? {
+    match block_on(changes.alter_sequence(name, body))? {
         Err(error) if offers_widening(&error) && change.can_confirm() => {
             confirmation::ask(
                 format_args!("widening {name} turns its ids into JSON strings for all clients"),
@@ -101,10 +101,10 @@ fn offers_widening(error: &ClientError) -> bool {
     matches!(hint, Some(hint::WIDEN | hint::WIDEN_EXHAUSTED))
 }
 
-fn widen(args: &Args, body: &AlterBody) -> Result<SequenceStatusBody, CliError> {
+fn widen(args: &Args, body: &AlterBody) -> Result<SequenceBody, CliError> {
     let change = &args.change;
     // The connections of a client do not outlive the runtime of one `block_on`.
     let client = change.connect.client()?;
     let changes = client.changes(change.run()).with_time(args.settings.time);
-    change.with_context(block_on(changes.widen(&change.sequence, body))?)
+    change.with_context(block_on(changes.widen_sequence(&change.sequence, body))?)
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use highwater_client::{Client, ClientError};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{Number, ProblemCode, SequenceStatusBody};
+use highwater_common::wire::{Number, ProblemCode, SequenceBody};
 use serde::Serialize;
 
 use super::list_names;
@@ -130,7 +130,7 @@ async fn check(
 #[derive(Debug, Clone, Copy)]
 enum State<'a> {
     /// The sequence is active or retired.
-    Exists(&'a SequenceStatusBody),
+    Exists(&'a SequenceBody),
     /// A purge has forbidden the name.
     Purged,
     Unknown,
@@ -160,7 +160,7 @@ fn check_old_counter(mark: &Mark, state: State<'_>) -> Option<FindingKind> {
 }
 
 /// Returns whether the sequence skips its first values, as each one with a margin does.
-fn may_have_margin(found: &SequenceStatusBody) -> bool {
+fn may_have_margin(found: &SequenceBody) -> bool {
     value(found.increment) < value(found.start)
 }
 

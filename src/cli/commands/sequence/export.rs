@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use highwater_client::{Client, Consistency, ListQuery, Reads};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{Number, SequenceStatusBody};
+use highwater_common::wire::{Number, SequenceBody};
 use serde::Serialize;
 
 use crate::cli::args::{Connect, block_on};
@@ -93,7 +93,7 @@ async fn export(args: &Args, client: &Client, output: &Output) -> Result<(), Cli
             ..ListQuery::default()
         };
         loop {
-            let page = reads.list_statuses(&query).await?;
+            let page = reads.list_sequences(&query).await?;
             if printer.print(&page.sequences, args)? == PipeState::Closed {
                 return Ok(());
             }
@@ -109,10 +109,10 @@ async fn export(args: &Args, client: &Client, output: &Output) -> Result<(), Cli
 }
 
 /// Reads every named sequence before any is printed.
-async fn read_named(args: &Args, reads: Reads<'_>) -> Result<Vec<SequenceStatusBody>, CliError> {
+async fn read_named(args: &Args, reads: Reads<'_>) -> Result<Vec<SequenceBody>, CliError> {
     let mut sequences = Vec::new();
     for name in BTreeSet::from_iter(&args.names) {
-        let found = reads.status(name).await;
+        let found = reads.sequence(name).await;
         let found = found.map_err(CliError::for_sequence(name))?;
         // Only the mark of a retired sequence is final.
         if args.is_move && !found.retired {
@@ -134,7 +134,7 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
-    fn print(&mut self, page: &[SequenceStatusBody], args: &Args) -> Result<PipeState, CliError> {
+    fn print(&mut self, page: &[SequenceBody], args: &Args) -> Result<PipeState, CliError> {
         let mut text = String::new();
         for found in page {
             let mut entry = self.entry(found);
@@ -152,7 +152,7 @@ impl Printer<'_> {
         self.output.fragment(&text)
     }
 
-    fn entry<'a>(&self, found: &'a SequenceStatusBody) -> Entry<'a> {
+    fn entry<'a>(&self, found: &'a SequenceBody) -> Entry<'a> {
         let mut max_value = found.max_value;
         // A restore can raise a mark above the maximum, which an import rejects. A lower mark would
         // repeat ids once the maximum is raised.

@@ -11,7 +11,7 @@ use std::time::Instant;
 use highwater_client::{ChangeStatus, Client, ClientError, Run};
 use highwater_common::clock;
 use highwater_common::sequence::IMPORT_PARTS_MAX;
-use highwater_common::wire::{ImportResult, ImportedBody, SequenceStatusBody};
+use highwater_common::wire::{ImportResult, ImportedBody, SequenceBody};
 use serde::Serialize;
 
 use super::tables::describe_margins;
@@ -353,11 +353,7 @@ fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
 
 /// Returns a warning if a name stays below the mark, or its sequence moves far ahead of the clock.
 /// `before` is the sequence before the import, if it existed.
-fn warning(
-    mark: &Mark,
-    imported: &ImportedBody,
-    before: Option<&SequenceStatusBody>,
-) -> Option<String> {
+fn warning(mark: &Mark, imported: &ImportedBody, before: Option<&SequenceBody>) -> Option<String> {
     let name = &mark.sequence;
     let at_least = mark.number();
     // The sequence did not need this line.

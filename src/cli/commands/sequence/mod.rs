@@ -18,8 +18,7 @@ use clap::Subcommand;
 use highwater_client::{ChangeStatus, Client, ClientError, Consistency, ListQuery, Reads, Run};
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
-    ColumnType, CreateBody, Number, ProblemCode, SequenceBody, SequenceStatusBody,
-    SequenceStatusesBody,
+    ColumnType, CreateBody, Number, ProblemCode, SequenceBody, SequencesBody,
 };
 
 use crate::cli::args::{Connect, block_on};
@@ -251,12 +250,12 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     let client = args.change.connect.client()?;
     let changes = client.changes(args.change.run()).with_time(args.time);
     let created = block_on(async {
-        let mut created = changes.create(sequence, &settings).await;
+        let mut created = changes.create_sequence(sequence, &settings).await;
         if let Err(ClientError::Refused { problem }) = &mut created
             && ProblemCode::of(problem) == Some(ProblemCode::SequenceExists)
             && let Ok(found) = client
                 .reads(Consistency::Linearizable)
-                .status(sequence)
+                .sequence(sequence)
                 .await
         {
             let differences = conflict::in_create(&settings, args.time, &found);
@@ -333,7 +332,7 @@ fn list(args: &List, output: &Output) -> Result<(), CliError> {
 fn retire(args: &Change, output: &Output) -> Result<(), CliError> {
     let client = args.connect.client()?;
     let changes = client.changes(args.run());
-    let retired = args.with_context(block_on(changes.retire(&args.sequence))?)?;
+    let retired = args.with_context(block_on(changes.retire_sequence(&args.sequence))?)?;
     let name = &retired.sequence;
     let text = match retired.high {
         Some(high) => {
@@ -364,7 +363,7 @@ impl Change {
         &self,
         output: &Output,
         message: String,
-        sequence: &SequenceStatusBody,
+        sequence: &SequenceBody,
     ) -> Result<(), CliError> {
         match self.run() {
             Run::Real => output.data(message, sequence),
@@ -383,9 +382,9 @@ impl Change {
 }
 
 impl Read {
-    fn status(&self, name: &SequenceName, output: &Output) -> Result<SequenceStatusBody, CliError> {
+    fn status(&self, name: &SequenceName, output: &Output) -> Result<SequenceBody, CliError> {
         self.connect.read(output, |client| {
-            block_on(self.of(client).status(name))?.map_err(self.connect.for_sequence(name))
+            block_on(self.of(client).sequence(name))?.map_err(self.connect.for_sequence(name))
         })
     }
 
@@ -401,8 +400,8 @@ impl Read {
 impl List {
     /// Fetches pages until the limit or the end of the list. Memory use is bounded by the cluster's
     /// limit on sequences.
-    async fn collect(&self, reads: Reads<'_>) -> Result<SequenceStatusesBody, ClientError> {
-        let mut listed = SequenceStatusesBody {
+    async fn collect(&self, reads: Reads<'_>) -> Result<SequencesBody, ClientError> {
+        let mut listed = SequencesBody {
             sequences: Vec::new(),
             next: self.after.clone(),
         };
@@ -418,7 +417,7 @@ impl List {
                 limit: Some(left.min(PAGE_MAX)),
                 near_end: self.near_end,
             };
-            let page = reads.list_statuses(&query).await?;
+            let page = reads.list_sequences(&query).await?;
             listed.sequences.extend(page.sequences);
             listed.next = page.next;
             if listed.next.is_none() {

@@ -1,9 +1,7 @@
 //! Text output for the `sequence` subcommands.
 
 use highwater_client::Run;
-use highwater_common::wire::{
-    AdvancedBody, SequenceBody, SequenceStatusBody, SequenceStatusesBody,
-};
+use highwater_common::wire::{AdvancedBody, SequenceBody, SequencesBody};
 
 use super::time::layout_and_end;
 use crate::cli::humanize::{short_duration, used_percent};
@@ -11,7 +9,7 @@ use crate::cli::output::{Table, or_dash};
 use crate::import::margin::Margin;
 
 /// Formats a list of sequences, one per row.
-pub(super) fn list_table(listed: &SequenceStatusesBody) -> Table {
+pub(super) fn list_table(listed: &SequencesBody) -> Table {
     let heading = Table::new().row(["NAME", "HIGH", "NEXT", "REMAINING", "USED", "RETIRED"]);
     listed.sequences.iter().fold(heading, |table, sequence| {
         table.row([
@@ -26,7 +24,7 @@ pub(super) fn list_table(listed: &SequenceStatusesBody) -> Table {
 }
 
 /// Formats sequences that are near exhaustion, with their rate and remaining time.
-pub(super) fn exhaustion_table(listed: &SequenceStatusesBody) -> Table {
+pub(super) fn exhaustion_table(listed: &SequencesBody) -> Table {
     let heading = Table::new().row(["NAME", "USED", "REMAINING", "IDS/S", "EXHAUSTED IN"]);
     listed.sequences.iter().fold(heading, |table, sequence| {
         let speed = sequence.ids_per_second;
@@ -49,7 +47,7 @@ fn yes_or_no(sequence: &SequenceBody) -> &'static str {
 }
 
 /// Formats one sequence, with one field per row.
-pub(super) fn table(sequence: &SequenceStatusBody) -> Table {
+pub(super) fn table(sequence: &SequenceBody) -> Table {
     let table = Table::new()
         .row(["sequence", sequence.sequence.as_str()])
         .row(["high".to_owned(), or_dash(sequence.high)])

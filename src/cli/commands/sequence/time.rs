@@ -1,7 +1,7 @@
 //! `highwater sequence time`, and the text that describes a time layout.
 
 use highwater_common::sequence::{SequenceName, TimeLayout};
-use highwater_common::wire::SequenceStatusBody;
+use highwater_common::wire::SequenceBody;
 use serde::Serialize;
 use time::OffsetDateTime;
 
@@ -68,7 +68,7 @@ fn to_utc(unix_ms: u64) -> Option<OffsetDateTime> {
 }
 
 /// Returns the layout of a time-based sequence, and the date on which it reaches `max_value`.
-pub(in crate::cli) fn layout_and_end(status: &SequenceStatusBody) -> Option<(TimeLayout, String)> {
+pub(in crate::cli) fn layout_and_end(status: &SequenceBody) -> Option<(TimeLayout, String)> {
     let layout = status.time?;
     let end = to_utc(layout.unix_ms(status.max_value.get()?));
     Some((

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use highwater_common::exhaustion::{Outlook, is_fully_reserved};
 use highwater_common::health::{Failure, Members};
 use highwater_common::sequence::SequenceName;
-use highwater_common::wire::{ClusterStatusBody, MemberBody, MemberDisk, SequenceStatusBody};
+use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, SequenceBody};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -59,12 +59,12 @@ pub(super) fn draw(frame: &mut Frame<'_>, dashboard: &Dashboard, colours: Colour
         return;
     };
     let mut summary = Vec::from(summary::lines(sample, dashboard, colours));
-    if let Some(pinned) = dashboard.pin.mismatch(&sample.status.cluster.cluster) {
+    if let Some(pinned) = dashboard.pin.mismatch(&sample.status.cluster) {
         let text = format!(" This is not the pinned cluster, {pinned}.");
         summary.insert(1, Line::styled(text, colours.alarm()));
     }
     summary.extend(summary::problem_lines(sample, colours));
-    let members = sample.status.cluster.members.len() + TABLE_HEADER_LINES;
+    let members = sample.status.members.len() + TABLE_HEADER_LINES;
     let sequences = sample.sequences.len() + TABLE_HEADER_LINES;
     // The border of the events and the key help take one line each.
     let taken = summary.len() + members + sequences + CHART_LINES + 2;
@@ -109,11 +109,10 @@ fn draw_section(
 fn draw_members(
     frame: &mut Frame<'_>,
     area: Rect,
-    status: &ClusterStatusBody,
+    status: &ClusterBody,
     dashboard: &Dashboard,
     colours: Colours,
 ) {
-    let cluster = &status.cluster;
     let ms = |ms: Option<f64>| or_dash(ms.map(|ms| format!("{ms:.1} ms")));
     let row = |member: &MemberBody| {
         let id = format!(" {}", member.id);
@@ -134,8 +133,8 @@ fn draw_members(
         ];
         (cells, style)
     };
-    let lines = fit::table(MEMBER_COLUMNS, cluster.members.iter().map(row), area.width);
-    let members = cluster.members.iter();
+    let lines = fit::table(MEMBER_COLUMNS, status.members.iter().map(row), area.width);
+    let members = status.members.iter();
     let versions = members.filter_map(|member| member.version.as_deref());
     let mut versions = Vec::from_iter(versions.collect::<BTreeSet<_>>());
     // As text, 0.10.0 would come before 0.9.0.
@@ -175,11 +174,11 @@ fn disk(member: &MemberBody) -> &'static str {
 fn draw_sequences(
     frame: &mut Frame<'_>,
     area: Rect,
-    sequences: &[SequenceStatusBody],
+    sequences: &[SequenceBody],
     prefix: Option<&SequenceName>,
     colours: Colours,
 ) {
-    let row = |sequence: &SequenceStatusBody| {
+    let row = |sequence: &SequenceBody| {
         let style = match Outlook::of(sequence) {
             outlook if outlook.is_critical() => colours.style(Color::Red),
             outlook if outlook.is_near() => colours.style(Color::Yellow),

@@ -17,7 +17,7 @@ use highwater_client::{Client, ClientError, Consistency, ListQuery};
 use highwater_common::exhaustion::Outlook;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
-    ClusterStatusBody, HealthProblemKind, HealthVerdict, MemberBody, SequenceStatusBody,
+    ClusterBody, HealthProblemKind, HealthVerdict, MemberBody, SequenceBody,
 };
 use highwater_harness::interrupted;
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -81,9 +81,9 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 #[derive(Debug, Clone, Serialize)]
 struct Sample {
     #[serde(rename = "cluster")]
-    status: ClusterStatusBody,
+    status: ClusterBody,
     /// Closest to exhaustion first.
-    sequences: Vec<SequenceStatusBody>,
+    sequences: Vec<SequenceBody>,
 }
 
 /// Polls the cluster for samples.
@@ -106,13 +106,13 @@ impl Poller {
             ..ListQuery::default()
         };
         let (status, mut listed) =
-            tokio::try_join!(self.client.cluster_status(), reads.list_statuses(&page))?;
+            tokio::try_join!(self.client.cluster(), reads.list_sequences(&page))?;
         if is_responder_left_behind(&status) {
             // That node rejects this read, which moves the client to another one.
             let page = &page;
             let read = |client: Client| async move {
                 let reads = client.reads(Consistency::Linearizable);
-                reads.list_statuses(page).await
+                reads.list_sequences(page).await
             };
             if let Some(Ok(current)) = self.client.read_within(CURRENT_LIST_TIMEOUT, read).await {
                 listed = current;
@@ -133,12 +133,12 @@ impl Poller {
 }
 
 /// Returns whether the responding node has a stalled disk while the other nodes keep granting.
-fn is_responder_left_behind(status: &ClusterStatusBody) -> bool {
+fn is_responder_left_behind(status: &ClusterBody) -> bool {
     let Ok(health) = status.health() else {
         return false;
     };
     let problems = health.problems.iter();
-    let mut own = problems.filter(|problem| problem.node == Some(status.cluster.node));
+    let mut own = problems.filter(|problem| problem.node == Some(status.node));
     own.any(|problem| problem.is(HealthProblemKind::DiskStalled))
         && health.verdict != HealthVerdict::Unavailable
 }
@@ -146,12 +146,12 @@ fn is_responder_left_behind(status: &ClusterStatusBody) -> bool {
 /// Sorts the active sequences, closest to exhaustion first, and keeps `SHOWN_MAX` of them.
 /// If a name appears twice, the later entry wins.
 fn sort_by_exhaustion(
-    known: impl Iterator<Item = SequenceStatusBody>,
+    known: impl Iterator<Item = SequenceBody>,
     prefix: Option<&SequenceName>,
-) -> Vec<SequenceStatusBody> {
+) -> Vec<SequenceBody> {
     let known = known.map(|sequence| (sequence.sequence.clone(), sequence));
-    let known: BTreeMap<SequenceName, SequenceStatusBody> = known.collect();
-    let mut sequences: Vec<SequenceStatusBody> = known.into_values().collect();
+    let known: BTreeMap<SequenceName, SequenceBody> = known.collect();
+    let mut sequences: Vec<SequenceBody> = known.into_values().collect();
     sequences.retain(|sequence| !sequence.retired);
     sequences.sort_by_key(|sequence| Reverse(Outlook::of(sequence).urgency()));
     first_with_match(&sequences, SHOWN_MAX, prefix)
@@ -162,10 +162,10 @@ fn sort_by_exhaustion(
 /// Returns the first `count` sequences. If those lack the sequence whose whole name is `prefix`, it
 /// takes the last place, because no longer prefix could find it.
 fn first_with_match<'a>(
-    sequences: &'a [SequenceStatusBody],
+    sequences: &'a [SequenceBody],
     count: usize,
     prefix: Option<&SequenceName>,
-) -> impl Iterator<Item = &'a SequenceStatusBody> + use<'a> {
+) -> impl Iterator<Item = &'a SequenceBody> + use<'a> {
     let mut omitted = sequences.iter().skip(count);
     let exact_match = omitted.find(|sequence| Some(&sequence.sequence) == prefix);
     let others = count.saturating_sub(usize::from(exact_match.is_some()));
@@ -173,7 +173,7 @@ fn first_with_match<'a>(
 }
 
 /// Returns a member's grants per second. A node of release 0.10 reports only whole numbers.
-fn grant_rate(status: &ClusterStatusBody, member: &MemberBody) -> Option<f64> {
+fn grant_rate(status: &ClusterBody, member: &MemberBody) -> Option<f64> {
     match status.rates.iter().find(|rates| rates.node == member.id) {
         Some(rates) => Some(rates.exact_grants_per_second),
         None => u32::try_from(member.grants_per_second?).ok().map(f64::from),
@@ -205,7 +205,7 @@ impl Args {
             let next = Instant::now() + self.interval;
             let sample = poller.sample().await?;
             sample.status.health()?;
-            warning.observe(&sample.status.cluster.cluster);
+            warning.observe(&sample.status.cluster);
             if output.line(&sample)? == PipeState::Closed {
                 return Ok(());
             }
@@ -267,7 +267,7 @@ struct Load {
 
 impl Dashboard {
     fn add(&mut self, sample: Sample) {
-        let members = || sample.status.cluster.members.iter();
+        let members = || sample.status.members.iter();
         let rates = members().filter_map(|member| grant_rate(&sample.status, member));
         let p99 =
             members().filter_map(|member| Duration::try_from_secs_f64(member.p99_ms? / 1e3).ok());

@@ -2,8 +2,7 @@
 
 use highwater_common::exhaustion::{HORIZON_SECONDS, Outlook, is_fully_reserved};
 use highwater_common::wire::{
-    ClusterBody, ClusterStatusBody, HealthProblemBody, HealthProblemKind, HealthVerdict,
-    MemberDisk, SequenceStatusBody,
+    ClusterBody, HealthProblemBody, HealthProblemKind, HealthVerdict, MemberDisk, SequenceBody,
 };
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
@@ -25,7 +24,7 @@ pub(super) fn lines(
     dashboard: &Dashboard,
     colours: Colours,
 ) -> [Line<'static>; 5] {
-    let cluster = &sample.status.cluster;
+    let cluster = &sample.status;
     let title = Line::from(vec![
         Span::styled(" highwater top  ", Modifier::BOLD),
         Span::raw(format!(
@@ -52,10 +51,9 @@ pub(super) fn lines(
 }
 
 /// Returns the lines that name the leader and show how many more nodes can fail.
-fn quorum_lines(status: &ClusterStatusBody, colours: Colours) -> [Line<'static>; 2] {
-    let cluster = &status.cluster;
+fn quorum_lines(status: &ClusterBody, colours: Colours) -> [Line<'static>; 2] {
     let Ok(health) = status.health() else {
-        let cause = format!(" Node {} runs a release before 0.10.0.", cluster.node);
+        let cause = format!(" Node {} runs a release before 0.10.0.", status.node);
         let fix = " Upgrade the nodes: see docs/operate/upgrade.md.".to_owned();
         return [cause, fix].map(|text| Line::styled(text, colours.alarm()));
     };
@@ -74,10 +72,10 @@ fn quorum_lines(status: &ClusterStatusBody, colours: Colours) -> [Line<'static>;
             alarm(format!("{counts} A quorum needs {}.", health.quorum)),
         ];
     }
-    let Some((leader, spare)) = cluster.leader.zip(health.tolerates_loss_of) else {
+    let Some((leader, spare)) = status.leader.zip(health.tolerates_loss_of) else {
         let text = " No leader: the cluster cannot grant ids until one is elected.";
         // Without a leader, a 0.1.0 node does not report which members are reachable.
-        let is_known = (cluster.members.iter()).all(|member| member.reachable.is_some());
+        let is_known = (status.members.iter()).all(|member| member.reachable.is_some());
         let counts = if is_known { counts } else { String::new() };
         return [alarm(text.to_owned()), Line::raw(counts)];
     };
@@ -92,7 +90,7 @@ fn quorum_lines(status: &ClusterStatusBody, colours: Colours) -> [Line<'static>;
             "{counts} The cluster can tolerate {spare} failures."
         )),
     };
-    let term = cluster.term;
+    let term = status.term;
     let verdict = health.verdict.name();
     let leader = format!(" Leader: node {leader}, term {term}. The cluster is {verdict}.");
     [
@@ -136,7 +134,7 @@ fn style(verdict: HealthVerdict, colours: Colours) -> Style {
 }
 
 /// Returns the line that shows which sequence will be exhausted first, and when.
-fn exhaustion_line(sequences: &[SequenceStatusBody], colours: Colours) -> Line<'static> {
+fn exhaustion_line(sequences: &[SequenceBody], colours: Colours) -> Line<'static> {
     let Some(first) = sequences.first() else {
         return Line::raw(" No sequences to show. Create one: highwater sequence create NAME");
     };

@@ -38,6 +38,8 @@ fn sequence(name: &str, used_ratio: f64) -> SequenceBody {
         exhausted_in_seconds: None,
         retired: false,
         index: Some(7),
+        time: None,
+        ahead_ms: None,
     }
 }
 
@@ -56,15 +58,14 @@ fn sample() -> Sample {
             ],
             tolerates_loss_of: Some(1),
             feature_level: 1,
-        }
-        .into(),
+            ..ClusterBody::default()
+        },
         sequences: vec![
             SequenceBody {
                 exhausted_in_seconds: Some(500_000),
                 ..sequence("orders", 0.9)
-            }
-            .into(),
-            sequence("photos", 0.0123).into(),
+            },
+            sequence("photos", 0.0123),
         ],
     }
 }
@@ -149,8 +150,8 @@ fn shows_the_verdict_of_a_pending_restore() {
 #[test]
 fn versions_are_listed_from_the_oldest() {
     let mut sample = sample();
-    sample.status.cluster.members[0].version = Some("0.10.0".to_owned());
-    sample.status.cluster.members[1].version = Some("0.9.0".to_owned());
+    sample.status.members[0].version = Some("0.10.0".to_owned());
+    sample.status.members[1].version = Some("0.9.0".to_owned());
     let mut dashboard = Dashboard::default();
     dashboard.add(sample);
 
@@ -190,7 +191,7 @@ fn collapse_spaces(line: &str) -> String {
 #[test]
 fn problems_are_described_in_text() {
     let mut sample = sample();
-    let cluster = &mut sample.status.cluster;
+    let cluster = &mut sample.status;
     cluster.tolerates_loss_of = Some(0);
     cluster.members[2].reachable = Some(false);
     cluster.members[0].disk = Some(MemberDisk::Full);
@@ -214,7 +215,7 @@ fn problems_are_described_in_text() {
 fn stalled_disk_reduces_the_fault_tolerance() {
     let mut dashboard = Dashboard::default();
     let mut sample = sample();
-    sample.status.cluster.members[0].disk = Some(MemberDisk::Stuck);
+    sample.status.members[0].disk = Some(MemberDisk::Stuck);
     dashboard.add(sample);
 
     let shown = shown(&dashboard);
@@ -231,9 +232,9 @@ fn lost_quorum_is_reported_with_or_without_a_leader() {
     for leader in [Some(2), None] {
         let mut dashboard = Dashboard::default();
         let mut sample = sample();
-        sample.status.cluster.leader = leader;
+        sample.status.leader = leader;
         for at in [0, 2] {
-            sample.status.cluster.members[at].reachable = Some(false);
+            sample.status.members[at].reachable = Some(false);
         }
         dashboard.add(sample);
 
@@ -255,8 +256,8 @@ fn roles_are_those_that_status_prints() {
     ];
     for (fault, role) in faults {
         let mut sample = sample();
-        fault(&mut sample.status.cluster.members[0]);
-        fault(&mut sample.status.cluster.members[2]);
+        fault(&mut sample.status.members[0]);
+        fault(&mut sample.status.members[2]);
         let status = members_table(Members::of(&sample.status)).to_string();
         let mut dashboard = Dashboard::default();
         dashboard.add(sample);
@@ -289,19 +290,18 @@ fn failed_refresh_does_not_show_old_health() {
 fn numbers_are_never_cut_at_any_width() {
     let mut dashboard = Dashboard::default();
     let mut sample = sample();
-    sample.status.cluster.term = 123_456_789;
-    sample.status.cluster.members[0].id = 4_000_000_001;
-    sample.status.cluster.members[0].lag = Some(987_654_321);
-    sample.status.cluster.members[0].p99_ms = Some(54_321.5);
-    sample.status.cluster.members[1].grants_per_second = Some(1_234_567_890);
+    sample.status.term = 123_456_789;
+    sample.status.members[0].id = 4_000_000_001;
+    sample.status.members[0].lag = Some(987_654_321);
+    sample.status.members[0].p99_ms = Some(54_321.5);
+    sample.status.members[1].grants_per_second = Some(1_234_567_890);
     sample.sequences[0] = SequenceBody {
         high: Some(Number::from(9_223_372_036_854_775_811)),
         remaining: Number::from(9_223_372_036_854_775_804),
         ids_per_second: Some(76_543_210_987.5),
         exhausted_in_seconds: Some(u64::MAX),
         ..sequence(&"n".repeat(128), 0.5)
-    }
-    .into();
+    };
     dashboard.add(sample);
     dashboard
         .events
@@ -324,7 +324,7 @@ fn time_based_sequence_shows_its_end_and_layout() {
     let mut dashboard = Dashboard::default();
     let mut sample = sample();
     sample.sequences[1].time = Some("js".parse().unwrap());
-    sample.sequences[1].body.max_value = Number::from((1 << 53) - 1);
+    sample.sequences[1].max_value = Number::from((1 << 53) - 1);
     dashboard.add(sample);
 
     let shown = shown(&dashboard);
@@ -336,8 +336,8 @@ fn time_based_sequence_shows_its_end_and_layout() {
 fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
     let mut dashboard = Dashboard::default();
     let mut sample = sample();
-    sample.sequences[0].body.exhausted_in_seconds = Some(u64::MAX);
-    sample.sequences[1].body.used_ratio = 0.99;
+    sample.sequences[0].exhausted_in_seconds = Some(u64::MAX);
+    sample.sequences[1].used_ratio = 0.99;
     sample.sequences = sort_by_exhaustion(sample.sequences.into_iter(), None);
     dashboard.add(sample);
 
@@ -351,7 +351,7 @@ fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
 fn slow_disk_is_flagged() {
     let mut dashboard = Dashboard::default();
     let mut sample = sample();
-    sample.status.cluster.members[1].sync_ms = Some(100.0);
+    sample.status.members[1].sync_ms = Some(100.0);
     dashboard.add(sample);
 
     let lines: Vec<String> = shown(&dashboard).lines().map(collapse_spaces).collect();
@@ -365,7 +365,7 @@ fn charts_have_one_column_per_sample() {
     let mut dashboard = Dashboard::default();
     for rate in std::iter::repeat_n(0, LOADS_MAX).chain([100, 400]) {
         let mut sample = sample();
-        for member in &mut sample.status.cluster.members {
+        for member in &mut sample.status.members {
             member.grants_per_second = Some(rate);
         }
         dashboard.add(sample);
@@ -407,8 +407,8 @@ fn only_a_sequence_without_a_cache_is_shown_as_exhausted() {
         ),
     ] {
         let mut sample = sample();
-        sample.sequences[0].body.next = None;
-        sample.sequences[0].body.cache = cache;
+        sample.sequences[0].next = None;
+        sample.sequences[0].cache = cache;
         let mut dashboard = Dashboard::default();
         dashboard.add(sample);
 
@@ -422,7 +422,7 @@ fn only_a_sequence_without_a_cache_is_shown_as_exhausted() {
 fn shows_the_sequence_whose_name_is_the_prefix() {
     let prefix: SequenceName = "orders".parse().unwrap();
     let fuller = (1..=150).map(|number| sequence(&format!("orders-{number}"), 0.5));
-    let known = fuller.chain([sequence("orders", 0.0)]).map(Into::into);
+    let known = fuller.chain([sequence("orders", 0.0)]);
     let sequences = sort_by_exhaustion(known, Some(&prefix));
     assert_eq!(sequences.len(), SHOWN_MAX);
     let mut dashboard = Dashboard {
@@ -474,7 +474,7 @@ fn sorts_by_time_to_exhaustion_then_usage() {
         within("sooner", 0.1, Some(8)),
     ];
 
-    let names = sort_by_exhaustion(known.into_iter().map(Into::into), None);
+    let names = sort_by_exhaustion(known.into_iter(), None);
 
     let names: Vec<&str> = names.iter().map(|one| one.sequence.as_str()).collect();
     assert_eq!(names, ["ended", "soon", "sooner", "fuller", "still"]);

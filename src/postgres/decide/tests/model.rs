@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
-use highwater_common::wire::SequenceStatusBody;
+use highwater_common::wire::SequenceBody;
 use serde_json::json;
 
 use crate::import::existing::Existing;
@@ -310,7 +310,7 @@ impl Model {
         survey
     }
 
-    fn status(&self) -> Option<SequenceStatusBody> {
+    fn status(&self) -> Option<SequenceBody> {
         let (settings, mark) = self.shared?;
         let status = json!({"sequence": NAME, "start": settings.start, "increment": 1, "max_value": settings.max_value,
             "max_lease": settings.max_lease, "cache": 0, "high": mark, "next": mark + 1,

@@ -5,7 +5,7 @@ use crate::health::LAG_MAX;
 use crate::wire::{ClusterBody, PeerTlsFailureBody, RestoreBody};
 
 /// A change to the status of a healthy cluster of 3, the expected line and the tolerated failures.
-type Case = (fn(&mut ClusterStatusBody), &'static str, Option<u64>);
+type Case = (fn(&mut ClusterBody), &'static str, Option<u64>);
 
 fn member(id: u64, role: MemberRole) -> MemberBody {
     MemberBody {
@@ -17,8 +17,8 @@ fn member(id: u64, role: MemberRole) -> MemberBody {
     }
 }
 
-fn healthy() -> ClusterStatusBody {
-    ClusterStatusBody::from(ClusterBody {
+fn healthy() -> ClusterBody {
+    ClusterBody {
         cluster: "c".to_owned(),
         epoch: 1,
         node: 2,
@@ -31,14 +31,15 @@ fn healthy() -> ClusterStatusBody {
         ],
         tolerates_loss_of: None,
         feature_level: 1,
-    })
+        ..ClusterBody::default()
+    }
 }
 
-fn node(status: &mut ClusterStatusBody, id: usize) -> &mut MemberBody {
-    &mut status.cluster.members[id - 1]
+fn node(status: &mut ClusterBody, id: usize) -> &mut MemberBody {
+    &mut status.members[id - 1]
 }
 
-fn begin_restore(status: &mut ClusterStatusBody) {
+fn begin_restore(status: &mut ClusterBody) {
     status.restore = Some(RestoreBody {
         pending: true,
         advance_by: 1.into(),
@@ -48,17 +49,17 @@ fn begin_restore(status: &mut ClusterStatusBody) {
 }
 
 /// Gives the status after a restore whose floors are still in effect.
-fn finish_restore(status: &mut ClusterStatusBody) {
+fn finish_restore(status: &mut ClusterBody) {
     begin_restore(status);
     status.restore.as_mut().unwrap().pending = false;
 }
 
-fn lose_leader(status: &mut ClusterStatusBody) {
-    status.cluster.leader = None;
+fn lose_leader(status: &mut ClusterBody) {
+    status.leader = None;
     node(status, 1).role = MemberRole::Follower;
 }
 
-fn delay(status: &mut ClusterStatusBody, id: usize) {
+fn delay(status: &mut ClusterBody, id: usize) {
     let late = node(status, id);
     late.reachable = Some(false);
     let id = late.id;
@@ -66,7 +67,7 @@ fn delay(status: &mut ClusterStatusBody, id: usize) {
 }
 
 /// Gives the status of a follower that hears from the leader, whose reply is late.
-fn delay_leader(status: &mut ClusterStatusBody) {
+fn delay_leader(status: &mut ClusterBody) {
     for id in 1..=3 {
         delay(status, id);
         node(status, id).lag = None;
@@ -92,14 +93,14 @@ fn assert_cases(cases: &[Case]) {
 fn harmless_events_leave_the_cluster_healthy() {
     assert_cases(&[
         (|_| (), "healthy", Some(1)),
-        (|it| it.cluster.members.truncate(1), "healthy", Some(0)),
+        (|it| it.members.truncate(1), "healthy", Some(0)),
         (|it| node(it, 3).lag = Some(LAG_MAX), "healthy", Some(1)),
         (|it| node(it, 3).sync_ms = Some(400.0), "healthy", Some(1)),
         (finish_restore, "healthy", Some(1)),
         (|it| delay(it, 3), "healthy", Some(1)),
         (delay_leader, "healthy", Some(1)),
         (
-            |it| it.cluster.members.push(member(4, MemberRole::Learner)),
+            |it| it.members.push(member(4, MemberRole::Learner)),
             "healthy",
             Some(1),
         ),
@@ -141,7 +142,7 @@ fn fault_of_a_member_degrades_the_cluster() {
         ),
         (
             |it| {
-                it.cluster.members.push(member(4, MemberRole::Learner));
+                it.members.push(member(4, MemberRole::Learner));
                 node(it, 4).reachable = Some(false);
             },
             "degraded [unreachable] node 4 is unreachable",
@@ -233,7 +234,7 @@ fn cause_of_an_outage_comes_first() {
         (
             |it| {
                 lose_leader(it);
-                it.cluster.members.clear();
+                it.members.clear();
             },
             "unavailable [no_leader] the cluster has no leader",
             None,

@@ -8,7 +8,7 @@ use axum::http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use highwater_common::sequence::{NameError, SettingsError, TokenNameError};
-use highwater_common::wire::facts::MISSING_TOKEN;
+use highwater_common::wire::hint::MISSING_TOKEN;
 use highwater_common::wire::{
     ColumnOverflow, IDEMPOTENCY_KEY_BYTES_MAX, Problem, ProblemCode, hint,
 };

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use highwater_common::wire::ClusterStatusBody;
+use highwater_common::wire::ClusterBody;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep};
 
@@ -270,16 +270,15 @@ impl<'a> HostCheck<'a> {
     }
 }
 
-fn parse_host(api: Address, status: &ClusterStatusBody) -> Option<Host> {
-    let cluster = &status.cluster;
+fn parse_host(api: Address, status: &ClusterBody) -> Option<Host> {
     // A node that has not received the log knows neither its own entry nor the epoch.
-    let entry = cluster.members.iter().find(|it| it.id == cluster.node);
+    let entry = status.members.iter().find(|it| it.id == status.node);
     Some(Host {
         api,
         peer: entry.and_then(|entry| entry.peer.parse().ok()),
-        cluster: cluster.cluster.parse().ok()?,
-        node: cluster.node.into(),
-        epoch: entry.map(|_| cluster.epoch),
+        cluster: status.cluster.parse().ok()?,
+        node: status.node.into(),
+        epoch: entry.map(|_| status.epoch),
         is_waiting: status.restore_wait.is_some(),
     })
 }

@@ -4,7 +4,7 @@
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use highwater_client::{Client, ClientError, SetbackReason};
 use highwater_common::secrets::TokenSecret;
-use highwater_common::wire::{ClusterStatusBody, ProblemCode};
+use highwater_common::wire::{ClusterBody, ProblemCode};
 
 use crate::config::JoinConfig;
 use crate::node::startup::JoinError;
@@ -18,7 +18,7 @@ pub(super) enum Report {
     /// The node is starting with data, or is about to create or join a cluster. Holds its message.
     Starting(String),
     /// The node serves this cluster, with or without a quorum.
-    Member(Box<ClusterStatusBody>),
+    Member(Box<ClusterBody>),
     /// No connection could be made, for this reason. The node may have data.
     Unreachable(String),
     /// The response shows none of these, for this reason.

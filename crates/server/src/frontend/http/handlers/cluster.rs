@@ -4,7 +4,7 @@
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use highwater_common::wire::{ClusterStatusBody, TransferBody, TransferredBody};
+use highwater_common::wire::{ClusterBody, TransferBody, TransferredBody};
 use serde::Deserialize;
 
 use crate::frontend::http::Api;
@@ -30,7 +30,7 @@ impl WriteOptions for StatusOptions {
 pub(crate) async fn show(
     State(api): State<Api>,
     Options(options): Options<StatusOptions>,
-) -> Result<Json<ClusterStatusBody>, ApiError> {
+) -> Result<Json<ClusterBody>, ApiError> {
     let context = api.context(options.timeout)?;
     Ok(Json(api.handle().cluster_status(context).await?))
 }

@@ -38,7 +38,7 @@ pub(crate) async fn list(
     Options(options): Options<StatusOptions>,
 ) -> Result<Json<MembersBody>, ApiError> {
     let context = api.context(options.timeout)?;
-    let members = api.handle().cluster_status(context).await?.cluster.members;
+    let members = api.handle().cluster_status(context).await?.members;
     Ok(Json(MembersBody { members }))
 }
 

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::State;
 use highwater_common::sequence::{IdForm, NameError, SequenceName};
-use highwater_common::wire::{Number, SequenceBody, SequenceStatusBody, SequenceStatusesBody};
+use highwater_common::wire::{Number, SequenceBody, SequencesBody};
 use serde::Deserialize;
 
 use crate::frontend::http::Api;
@@ -28,7 +28,7 @@ pub(crate) async fn show(
     State(api): State<Api>,
     Name(sequence): Name,
     Options(options): Options<ShowOptions>,
-) -> Result<Json<SequenceStatusBody>, ApiError> {
+) -> Result<Json<SequenceBody>, ApiError> {
     let context = api.context(options.timeout)?;
     let service = api.service()?;
     let found = service.get(context, sequence, options.consistency).await?;
@@ -118,7 +118,7 @@ impl TryFrom<String> for Limit {
 pub(crate) async fn list(
     State(api): State<Api>,
     Options(options): Options<ListOptions>,
-) -> Result<Json<SequenceStatusesBody>, ApiError> {
+) -> Result<Json<SequencesBody>, ApiError> {
     let context = api.context(options.timeout)?;
     let query = ListQuery {
         prefix: options.prefix.0,
@@ -144,7 +144,7 @@ pub(crate) async fn list(
         }
     };
     let sequences = sequences.into_iter().map(describe).collect();
-    Ok(Json(SequenceStatusesBody { sequences, next }))
+    Ok(Json(SequencesBody { sequences, next }))
 }
 
 /// Builds the response body for a sequence.
@@ -154,11 +154,11 @@ pub(super) fn describe(
         sequence,
         headroom,
     }: SequenceStatus,
-) -> SequenceStatusBody {
+) -> SequenceBody {
     let settings = &sequence.settings;
     let form = settings.id_form();
     let number = |value: u64| Number::new(value, form);
-    let body = SequenceBody {
+    SequenceBody {
         sequence: name,
         start: number(settings.start()),
         increment: number(settings.increment().get()),
@@ -177,9 +177,6 @@ pub(super) fn describe(
         exhausted_in_seconds: headroom.exhausted_in_seconds,
         retired: sequence.retired,
         index: sequence.last_grant_index,
-    };
-    SequenceStatusBody {
-        body,
         time: sequence.time,
         ahead_ms: headroom.ahead_ms,
     }

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 
 use axum::http::{Method, Request, Uri};
-use highwater_common::wire::facts::WAITING_FOR_CLUSTER;
 use highwater_common::wire::{Problem, ProblemCode};
 use tracing::{info, warn};
 
@@ -42,8 +41,7 @@ impl ErrorLog {
         request: Option<&RequestLine>,
     ) {
         // Nodes that wait for a cluster poll each other, which would bury the reason for the wait.
-        let is_poll = code == ProblemCode::Starting && problem.detail == WAITING_FOR_CLUSTER;
-        if is_poll || !self.admit(code) {
+        if problem.waiting_for_cluster || !self.admit(code) {
             return;
         }
         let request_id = redacted_text(&problem.request_id);

@@ -61,7 +61,7 @@ fn sequences() -> Vec<Operation> {
         Operation::new(GET, SEQUENCE, "showSequence")
             .summary("Get a sequence's settings and state")
             .options(&["timeout", "consistency"])
-            .responses(200, ResponseBody::Json(typed!(SequenceStatusBody)))
+            .responses(200, ResponseBody::Json(typed!(SequenceBody)))
             .errors(&[UnknownSequence, Retired]),
         Operation::new(GET, ALL, "listSequences")
             .summary("List sequences in name order")
@@ -74,7 +74,7 @@ fn sequences() -> Vec<Operation> {
                 "timeout",
                 "consistency",
             ])
-            .responses(200, ResponseBody::Json(typed!(SequenceStatusesBody))),
+            .responses(200, ResponseBody::Json(typed!(SequencesBody))),
         Operation::new(POST, ALL, "importSequences")
             .summary("Import sequences with their high-water marks")
             .details("Creates missing sequences and raises marks. Each entry has its own result.")
@@ -115,7 +115,7 @@ fn sequences() -> Vec<Operation> {
 }
 
 fn settings() -> Vec<Operation> {
-    let sequence = ResponseBody::Json(typed!(SequenceStatusBody));
+    let sequence = ResponseBody::Json(typed!(SequenceBody));
     vec![
         Operation::new(PUT, SEQUENCE, "createSequence")
             .summary("Create a sequence")
@@ -184,7 +184,7 @@ fn cluster() -> Vec<Operation> {
         Operation::new(GET, "/v1/cluster", "showCluster")
             .summary("Get the cluster status")
             .options(&["timeout"])
-            .responses(200, ResponseBody::Json(typed!(ClusterStatusBody))),
+            .responses(200, ResponseBody::Json(typed!(ClusterBody))),
         Operation::new(POST, "/v1/cluster/transfer-leader", "transferLeader")
             .summary("Transfer leadership")
             .details("Other requests wait during the transfer and do not fail.")

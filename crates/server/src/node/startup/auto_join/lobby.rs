@@ -168,7 +168,7 @@ impl Lobby<'_> {
             let objection = survey.find(|target, report| match report {
                 Report::Member(status) => Some(format!(
                     "{} belongs to cluster {}",
-                    target.url, status.cluster.cluster
+                    target.url, status.cluster
                 )),
                 Report::Starting(message) if message != own_intent => {
                     Some(format!("{} responded: {message}", target.url))
@@ -266,13 +266,13 @@ async fn wait_for_cluster(survey: &Survey, throttle: &mut LogThrottle) -> Cluste
         let mut unreachable = None;
         let found = survey.find(|target, report| {
             let known = match report {
-                Report::Member(status) if has_quorum(&status.cluster) => {
-                    return Some(status.cluster);
+                Report::Member(status) if has_quorum(&status) => {
+                    return Some(*status);
                 }
                 Report::Member(status) => format!(
                     "cluster {} at {} has no quorum; start its voters, or restore a backup if \
                      most of them have lost their data",
-                    status.cluster.cluster, target.url
+                    status.cluster, target.url
                 ),
                 Report::Unclear(reason) => reason,
                 Report::Unreachable(error) => {

@@ -79,7 +79,6 @@ async fn prove_removal(survey: &Survey, record: &FormationRecord) -> Option<Node
         let Report::Member(status) = report else {
             return None;
         };
-        let status = status.cluster;
         let lacks_node = status.cluster == record.cluster.to_string()
             && status.leader.is_some()
             && status.members.iter().all(|member| member.id != node);
