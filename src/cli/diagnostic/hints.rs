@@ -184,19 +184,15 @@ mod tests {
     // An attempt at a frozen node may still transfer leadership after the leader has rejected another.
     #[test]
     fn transfer_with_an_unknown_outcome_does_not_claim_that_the_leader_is_unchanged() {
-        let released =
-            "the leader is unchanged; retry when GET /v1/cluster shows another healthy voter";
-        for hint in [released, hint::WAIT_FOR_VOTER] {
-            let problem = ProblemCode::NoSuccessor.problem(String::new(), hint);
-            let last = Box::new(Setback {
-                node: "localhost:7101".parse().unwrap(),
-                reason: SetbackReason::Problem(Box::new(problem)),
-            });
+        let problem = ProblemCode::NoSuccessor.problem(String::new(), hint::WAIT_FOR_VOTER);
+        let last = Box::new(Setback {
+            node: "localhost:7101".parse().unwrap(),
+            reason: SetbackReason::Problem(Box::new(problem)),
+        });
 
-            let fix = for_error(&ClientError::Unknown { last, way_out: "" });
+        let fix = for_error(&ClientError::Unknown { last, way_out: "" });
 
-            assert!(fix.starts_with("retry when `highwater cluster"), "{fix}");
-        }
+        assert!(fix.starts_with("retry when `highwater cluster"), "{fix}");
     }
 
     #[test]

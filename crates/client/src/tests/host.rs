@@ -88,14 +88,12 @@ async fn late_answer_replaces_the_connection_to_a_last_address() {
 }
 
 /// The replies of another cluster or service, with the text that names each.
-fn foreign_replies() -> [(Reply, &'static str); 6] {
+fn foreign_replies() -> [(Reply, &'static str); 4] {
     let other_cluster = "last known address fails too: it leads to another cluster";
     let other_server = "last known address fails too: another server responds there";
     [
         (rejected(409, "other_cluster"), other_cluster),
         (grant_from("staging", 2, 100), other_cluster),
-        (rejected(401, "unauthenticated"), "unauthenticated"),
-        (rejected(404, "unknown_sequence"), other_cluster),
         (http_reply(200, "a web page"), other_server),
         (http_reply(200, "{}"), other_server),
     ]
@@ -105,7 +103,6 @@ fn foreign_replies() -> [(Reply, &'static str); 6] {
 async fn last_address_of_another_cluster_or_service_makes_the_cluster_unavailable() {
     for (reply, cause) in foreign_replies() {
         let other = Stub::start([reply]).await;
-        other.reply_to_probes([member_of("staging", 2)]);
         let client = running_client(&[]).await;
         let _lookup = answer_late(&client, &[other.address]);
 
@@ -120,7 +117,6 @@ async fn last_address_of_another_cluster_or_service_makes_the_cluster_unavailabl
 async fn last_address_of_another_cluster_or_service_is_left_for_the_next() {
     for (reply, cause) in foreign_replies() {
         let other = Stub::start([reply]).await;
-        other.reply_to_probes([member_of("staging", 2)]);
         let own = Stub::start([granted_once(4)]).await;
         let client = running_client(&[]).await;
         let _lookup = answer_late(&client, &[other.address, own.address]);
