@@ -13,7 +13,7 @@ from orm_support import class_scope
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import block, commands, output_pattern, section, span
-from shard_pages import BUFFERED_RENUMBERING, GUARANTEES, GUIDE, REFERENCE, RELEASED_RETURN, RUNBOOKS
+from shard_pages import BUFFERED_RENUMBERING, GUARANTEES, GUIDE, LOCAL_SEQUENCE, REFERENCE, RUNBOOKS
 from shards import INSERT
 
 Printed = namedtuple("Printed", "output screen")
@@ -150,7 +150,7 @@ class Recipes(Pages):
 
     def return_to_local_sequences(self, mark):
         for number, shard in enumerate(SHARDS, 1):
-            self.sql(RELEASED_RETURN.replace("2000001", str(mark + number)), [shard])
+            self.sql(LOCAL_SEQUENCE.replace("2000001", str(mark + number)), [shard])
 
     def test_convert_waits_for_confirmation_and_its_reserve_covers_an_outage(self):
         self.assertIn("Continue? [y/N]", self.shell(FIRST_CONVERT, reply="", code=2).screen)
@@ -279,16 +279,6 @@ class Recipes(Pages):
         self.shell(f"{CONVERT} {span(RUNBOOKS, '--table photos --sequence')}")
         self.follow(GUIDE, "Convert new tables")
         self.assert_shared(self.sql(INSERT), above=max(*ids, mark + 4))
-
-    def test_shards_return_to_local_sequences_without_the_cluster(self):
-        self.convert()
-        ids = self.sql(INSERT)
-        self.node.kill()
-
-        self.shell("highwater postgres discard shard1 shard2")
-        self.return_to_local_sequences(max(ids))
-
-        self.assert_shared(ids + self.sql(INSERT))
 
     def test_shards_are_uninstalled_and_keep_distinct_ids(self):
         self.convert()

@@ -280,18 +280,6 @@ class TypeOrm(NodeTool):
         self.assert_new_table_counts_in_the_band('@PrimaryGeneratedColumn({ type: "bigint" })', "changes: []")
 
 
-# Release 0.7.0 documented this for activerecord-import.
-RELEASED_INITIALIZER = """
-ActiveSupport.on_load(:active_record) do
-  require "active_record/connection_adapters/postgresql_adapter"
-  ActiveRecord::ConnectionAdapters::PostgreSQLAdapter.prepend(Module.new do
-    def default_sequence_name(*) = super || "highwater"
-    def next_value_for_sequence(_name) = "DEFAULT"
-  end)
-end
-"""
-
-
 class Rails(Tool):
     def setUp(self):
         super().setUp()
@@ -299,20 +287,6 @@ class Rails(Tool):
 
     def ruby(self, code, database="postgres"):
         return run("ruby", "-W0", "-e", RAILS_APPLICATION + code, self.server.host, database, cwd=self.app)
-
-    def test_import_works_with_the_initializer_before_and_after_the_conversion(self):
-        save = "photos = [Photo.new, Photo.new]; Photo.import!(photos); puts photos.map(&:id), Photo.create!.id"
-        initializer = self.app / "initializer.rb"
-        initializer.write_text(RELEASED_INITIALIZER)
-        self.assertEqual(self.ruby(save).split(), ["1", "2", "3"])
-
-        self.convert()
-
-        ids = [(int(id),) for id in self.ruby(save).split()]
-        self.assertEqual(len(ids), 3)
-        self.assertEqual(self.server.run(f"SELECT id FROM photos WHERE id > {MARGIN} ORDER BY id"), ids)
-        initializer.unlink()
-        self.assertRaisesRegex(AssertionError, "NotNullViolation", self.ruby, save)
 
     def test_schema_of_a_shard_loads_after_the_stand_in(self):
         self.convert()

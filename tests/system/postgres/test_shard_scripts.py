@@ -14,7 +14,7 @@ from nodes import Case, Node, cli, wait_until
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import commands, output_pattern
-from shard_pages import BUFFERED_RENUMBERING, RELEASED_RETURN
+from shard_pages import BUFFERED_RENUMBERING, LOCAL_SEQUENCE
 from shards import INSERT, SCRIPT, value
 from tools import ROOT, run
 
@@ -173,7 +173,7 @@ class Conversion(Scripts):
         mark = json.loads(self.node.cli("sequence", "show", "photos_id_seq", "--json"))["high"]
         for number, shard in enumerate(self.shards, 1):
             with shard.connect("app") as owner:
-                owner.execute(RELEASED_RETURN.replace("2000001", str(mark + number)))
+                owner.execute(LOCAL_SEQUENCE.replace("2000001", str(mark + number)))
         self.node.kill()
 
     def assert_converts_under_load(self, *columns):
