@@ -178,9 +178,7 @@ struct Outcome<'a> {
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
     let client = args.connect.client()?;
     let options = args.options()?;
-    // A node before release 0.10.0 could skip ids after a range, or belong to another cluster.
-    client.cluster().await?.health()?;
-    // The lock precedes the survey, because another run would outdate it.
+    // The lock comes first, because another run would outdate the survey.
     let _exclusion = if args.dry_run {
         None
     } else {
@@ -194,6 +192,8 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
             options.wanted.selection.include_named_sequences(survey);
         }
     }
+    // An older node would ignore the cluster that a change names.
+    client.cluster().await?.health()?;
     let mut plan = Plan::new(&shards, &surveys, &client, &options).await?;
 
     let preview = &plan.preview;
