@@ -294,10 +294,10 @@ impl SequenceSummary {
     /// after all lines have been ingested.
     fn check_rounding(&mut self) {
         if let Some((advance, distance)) = self.furthest_rounding
-            && let Some(increment) = self.lattice.increment()
+            && let Some((grant, increment)) = self.lattice.reference()
             && increment.get() <= distance
         {
-            self.record_malformed(&advance, &advance);
+            self.record_malformed(&grant, &advance);
         }
     }
 

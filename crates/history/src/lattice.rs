@@ -88,9 +88,9 @@ impl Lattice {
         })
     }
 
-    /// Returns the increment, if a grant has revealed it.
-    pub(crate) fn increment(&self) -> Option<NonZeroU64> {
-        self.reference.map(|(_, increment)| increment)
+    /// Returns the grant that has revealed the increment, and that increment.
+    pub(crate) fn reference(&self) -> Option<(Op, NonZeroU64)> {
+        self.reference
     }
 
     /// Returns whether a grant has revealed the increment.

@@ -514,7 +514,7 @@ fn advance_may_round_its_target_up_by_less_than_an_increment() {
     assert_eq!(history(26).verdict(), Verdict::Holds);
     assert_eq!(
         reported(&history(25)),
-        [(ViolationKind::Malformed, vec![2])]
+        [(ViolationKind::Malformed, vec![1, 2])]
     );
 }
 
