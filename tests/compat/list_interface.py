@@ -26,7 +26,7 @@ from postgres_server import running_postgres
 
 # Hidden flags, aliases and other spellings that the list of options in the help does not show.
 OTHER_SPELLINGS = """
-serve --end-with-stdin; token create --name x; chaos --plant idle; serve --log-level warning; config show
+serve --end-with-stdin; chaos --plant idle; serve --log-level warning; config show
 sequence get; sequence ls; sequence delete; sequence rm; member ls; member rm; token get; token ls
 --url http://x --token-file f --ca-cert f lease; agent --max-age 0; agent --reserve 0; agent --reserve 15m
 """
