@@ -231,11 +231,11 @@ async fn large_advance_requires_confirmation_only_on_a_terminal() {
 
     // Each case continues from the mark of the one before it.
     for (arguments, reply, exit, high) in [
-        ("509", None, 0, 509),
-        ("760", Some("\n"), 2, 509),
-        ("760", Some("\u{4}"), 2, 509),
-        ("760 --dry-run", None, 0, 509),
-        ("1001", None, 4, 509),
+        ("500", None, 0, 500),
+        ("760", Some("\n"), 2, 500),
+        ("760", Some("\u{4}"), 2, 500),
+        ("760 --dry-run", None, 0, 500),
+        ("1001", None, 4, 500),
         ("760", Some("y\n"), 0, 760),
         ("900 --yes", None, 0, 900),
         ("990 < /dev/null", None, 0, 990),
