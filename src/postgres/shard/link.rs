@@ -223,8 +223,9 @@ async fn probe_node(
     sequences: &[&str],
 ) -> Result<Result<String, String>, Error> {
     // With the routines of release 0.7.0, only a role that may lease can probe.
-    let setup = &transaction.shard().setup;
-    let function = if setup.has_inspector {
+    // This transaction may have installed the present routines since the shard's setup was read.
+    let has_inspector = "SELECT to_json(to_regproc('highwater.inspect_node') IS NOT NULL)";
+    let function = if transaction.read::<bool>(has_inspector).await? == [true] {
         "inspect_node"
     } else {
         "probe_node"
@@ -238,7 +239,7 @@ async fn probe_node(
         Ok(cluster) => Ok(cluster.concat()),
         // The role has failed to create the function's permit.
         Err(error) if error.has_state(&[SqlState::CHECK_VIOLATION]) => {
-            let role = &setup.role;
+            let role = &transaction.shard().setup.role;
             let what = format!("the role {role} may not test the link to the cluster");
             let hint = format!("run GRANT USAGE ON FOREIGN SERVER highwater TO {role};");
             return Err(Finding::new(what, hint).on(transaction.shard()).into());

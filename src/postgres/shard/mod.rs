@@ -55,7 +55,6 @@ const SETUP: &str = "SELECT json_build_object(
     'has_routines', 'is_shard' = ANY (routines),
     'has_next_id', 'next_id' = ANY (routines),
     'has_settings', 'settings' = ANY (routines),
-    'has_inspector', 'inspect_node' = ANY (routines),
     'needs_record', 'adopt' = ANY (routines),
     'has_stand_in', has_stand_in,
     'has_guard', (SELECT count(*) = 2 + ('inspect_node' = ANY (routines))::integer

@@ -51,7 +51,6 @@ pub(crate) struct Setup {
     pub(crate) database_oid: u32,
     pub(crate) has_dblink: bool,
     /// Whether a read-only role can probe the nodes.
-    pub(crate) has_inspector: bool,
     /// Whether `convert` has run in this database or in its original.
     pub(crate) has_routines: bool,
     pub(crate) has_next_id: bool,
