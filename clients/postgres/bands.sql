@@ -183,6 +183,15 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Returns whether a table's trigger would move this sequence into the band.
+CREATE OR REPLACE FUNCTION highwater.gets_band(relation oid, source oid) RETURNS boolean
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN EXISTS (SELECT FROM pg_trigger WHERE tgrelid = relation AND tgfoid = 'highwater.enter_band'::regproc)
+        AND EXISTS (SELECT FROM highwater.sequences_below_band(relation) WHERE seqrelid = source AND seqmax >= 1000000)
+        AND highwater.accepts_band(source);
+END $$;
+
 -- Lists the triggers that have no further use, and that the current role can drop.
 CREATE OR REPLACE FUNCTION highwater.unused_band_triggers() RETURNS TABLE (relation regclass, trigger_name name)
 LANGUAGE sql SET search_path FROM CURRENT AS $$

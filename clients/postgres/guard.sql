@@ -164,7 +164,9 @@ BEGIN
         RETURN;
     END IF;
     FOR key IN SELECT k FROM highwater.keys(touched) AS k WHERE k ->> 'source' = 'local' AND NOT (k -> 'is_inherited')::boolean LOOP
-        RAISE WARNING '%.% counts locally until it is converted', key ->> 'relation', quote_ident(key ->> 'column')
+        RAISE WARNING '%.% counts locally%', key ->> 'relation', quote_ident(key ->> 'column'),
+            CASE WHEN highwater.gets_band((key ->> 'relation_oid')::oid, (key ->> 'sequence_oid')::oid)
+                THEN ' until it is converted' ELSE ', so shards will repeat its ids' END
             USING HINT = format('Run highwater postgres convert on all shards. To keep it local, run COMMENT ON SEQUENCE %s IS %L;',
                 key ->> 'sequence', 'highwater: local');
     END LOOP;

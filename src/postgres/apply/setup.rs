@@ -2,7 +2,6 @@
 //! the buffers.
 
 use crate::postgres::apply::bands;
-use crate::postgres::decide::bands::Bands;
 use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::comparison::StaleCap;
@@ -27,12 +26,11 @@ pub(super) async fn set_up_shards(
     linker: &Linker<'_>,
     options: &Options,
 ) -> Result<Vec<Finding>, Error> {
-    let bands = bands::decide(plan, options);
     let warnings = each(
         plan.shards.iter().zip(plan.surveys),
         async |(shard, survey)| {
             let work = async |transaction: Transaction<'_>| {
-                let warnings = set_up(transaction, plan, linker, &bands).await?;
+                let warnings = set_up(transaction, plan, linker).await?;
                 write_records(transaction, survey, plan, options).await?;
                 Ok(warnings)
             };
@@ -54,7 +52,6 @@ async fn set_up(
     transaction: Transaction<'_>,
     plan: &Plan<'_>,
     linker: &Linker<'_>,
-    bands: &Bands,
 ) -> Result<Vec<Finding>, Error> {
     let shard = transaction.shard();
     let sequences = &plan.comparison.sequences;
@@ -69,7 +66,7 @@ async fn set_up(
     }
     transaction.execute(&sql::install()).await?;
     // The sequences of this run may grant the ids of a band.
-    if *bands == Bands::Off {
+    if plan.bands.removed.contains_key(&shard.id) {
         transaction.execute(&bands::statement(None)).await?;
     }
     let sizes = sequences.iter().map(|PlannedSequence { group, decision }| {

@@ -11,7 +11,8 @@ use std::ops::Range;
 
 use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::decide::peers::Peers;
-use crate::postgres::state::database::ShardId;
+use crate::postgres::error::Finding;
+use crate::postgres::state::database::{Database, ShardId};
 use crate::postgres::state::record::SharedSettings;
 use crate::postgres::state::survey::Survey;
 
@@ -19,45 +20,82 @@ use crate::postgres::state::survey::Survey;
 const BAND_IDS: Range<u64> = 100_000..1_000_000;
 
 /// The bands that the listed shards should have.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Bands {
-    Off,
-    /// Each shard keeps its band, or the lack of one.
-    Kept,
-    /// The start of each shard's band.
-    Assigned(BTreeMap<ShardId, u64>),
+#[derive(Debug, Default)]
+pub(crate) struct Bands {
+    /// The shards that must have no band, each with the reason.
+    pub(crate) removed: BTreeMap<ShardId, &'static str>,
+    /// The start of each new band. Any other shard keeps its band, or the lack of one.
+    pub(crate) assigned: BTreeMap<ShardId, u64>,
 }
 
 impl Bands {
-    /// Decides for shards on which a new key would get a buffer.
+    /// Decides for shards on which a key has a buffer after the run, or on which none has.
     pub(crate) fn decide(
         surveys: &[Survey],
         sequences: &[PlannedSequence<'_>],
         peers: &Peers,
+        has_buffers: bool,
     ) -> Self {
-        // The operator chooses the tables to convert, so a new one may have to keep its small ids.
-        if leaves_local_key(surveys, sequences) {
-            return Self::Off;
-        }
-        if sequences.iter().any(has_small_margin) {
-            return Self::Off;
+        let leaves_local_key = leaves_local_key(surveys, sequences);
+        if !has_buffers && !leaves_local_key {
+            return Self::off(surveys, "all keys are native");
         }
         // The run may omit a sequence, or its table may be dropped.
         let records = surveys.iter().flat_map(|it| it.records.sequences.values());
         let mut recorded = records.filter_map(|record| record.settings);
-        if recorded.any(|settings| is_small_margin(settings, None)) {
-            return Self::Off;
+        if sequences.iter().any(has_small_margin)
+            || recorded.any(|settings| is_small_margin(settings, None))
+        {
+            let reason = "the margin of a shared sequence ends below 1000000, so that sequence grants the ids of the bands";
+            return Self::off(surveys, reason);
         }
         // A shard that is not listed keeps its band, which a new division could give to another.
         if peers.missing().next().is_some() {
-            return Self::Kept;
+            return Self::kept(surveys);
         }
-        // The database has no peer yet. If it joins other shards, any band could be theirs.
+        // If the database joins other shards, any band could be theirs.
         if surveys.len() == 1 {
-            return Self::Off;
+            return Self::off(surveys, "it has no other shard");
+        }
+        // That key may count in its band, which a new division could give to another shard. Without
+        // bands so far, the operator chooses the tables to convert, and the others keep their small ids.
+        if leaves_local_key {
+            return Self::kept(surveys);
         }
         let shards = surveys.iter().map(|survey| &survey.shard);
-        Self::Assigned(divide(shards.map(|it| (peers.id_of(it), it.id)).collect()))
+        Self {
+            assigned: divide(shards.map(|it| (peers.id_of(it), it.id)).collect()),
+            ..Self::default()
+        }
+    }
+
+    fn off(surveys: &[Survey], reason: &'static str) -> Self {
+        Self {
+            removed: surveys.iter().map(|it| (it.shard.id, reason)).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Keeps each band on one shard. A copy has the band of its original, so the originals choose first.
+    fn kept(surveys: &[Survey]) -> Self {
+        let reason = "another shard has the same band, and only a run on all shards and tables divides the bands again";
+        let (originals, copies): (Vec<_>, Vec<_>) = surveys.iter().partition(|it| it.is_original);
+        let mut taken = BTreeSet::new();
+        let shards = originals.into_iter().chain(copies).map(|it| &it.shard);
+        let repeating = shards.filter(|it| it.setup.band.is_some_and(|band| !taken.insert(band)));
+        Self {
+            removed: repeating.map(|it| (it.id, reason)).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns a warning if this shard loses its band.
+    pub(crate) fn warning(&self, shard: &Database) -> Option<Finding> {
+        let reason = shard.setup.band.and(self.removed.get(&shard.id))?;
+        let what = format!("this run removes the shard's band, because {reason}");
+        let hint = "convert each new table before its first insert, or shards will repeat its ids; \
+            see docs/reference/shards.md#new-tables";
+        Some(Finding::new(what, hint).on(shard))
     }
 }
 

@@ -20,6 +20,7 @@ use crate::postgres::error::{Finding, Risk};
 use crate::postgres::state::database::{Database, ShardId};
 use crate::postgres::state::keys::Reference;
 use crate::postgres::state::record::NativeRange;
+use crate::postgres::state::survey::Survey;
 
 /// A range is renewed once less than this fraction of it is left.
 const RENEWAL_DIVISOR: u64 = 4;
@@ -226,15 +227,7 @@ fn owner_address(
     wanted: &Wanted,
 ) -> Result<String, Finding> {
     let shard = part.shard();
-    let recorded_by_peer = || {
-        let id = &part.survey.records.shard.as_ref()?.id;
-        let mut records = group
-            .surveys
-            .iter()
-            .filter_map(|survey| survey.records.shard.as_ref());
-        records.find_map(|record| record.peers.get(id))
-    };
-    let Some(old) = range.address.as_ref().or_else(recorded_by_peer) else {
+    let Some(old) = recorded_address(group.surveys, part.survey, range) else {
         return Ok(shard.address.clone());
     };
     // If a listed database had the same range, both would have a defect.
@@ -257,6 +250,19 @@ fn owner_address(
     Err(Finding::new(what, hint)
         .risking(Risk::RepeatedIds)
         .on(shard))
+}
+
+/// Returns the address at which a shard has received a range, as far as the listed shards know it.
+pub(crate) fn recorded_address<'a>(
+    surveys: &'a [Survey],
+    survey: &Survey,
+    range: &'a NativeRange,
+) -> Option<&'a String> {
+    range.address.as_ref().or_else(|| {
+        let id = &survey.records.shard.as_ref()?.id;
+        let mut records = surveys.iter().filter_map(|it| it.records.shard.as_ref());
+        records.find_map(|record| record.peers.get(id))
+    })
 }
 
 /// Returns the ids of the sequences that no range confines. No table shows those of a free sequence.

@@ -23,13 +23,17 @@ const STRAY_DIVISOR: u64 = 10;
 const HINT: &str = "check --url; if this is the shards' cluster, run `highwater postgres convert` \
     on all shards; see docs/operate/shards.md#recovery";
 
+/// Replaces that hint if `convert` would refuse without `--margin`.
+pub(crate) const MARGIN_HINT: &str = "check --url; if this is the shards' cluster, run `highwater \
+    postgres convert --margin N` on all shards; to choose N, see docs/operate/shards.md#recovery";
+
 /// Returns the obstacle to a recovery without `--margin`.
 pub(crate) fn missing_margin() -> Finding {
     Finding::new(
         "this cluster has not granted the shards' ids, so --url is wrong or the cluster has lost grants",
         "check --url; if this is the shards' cluster, add --margin N, where N covers the ids that workers \
-         have leased from the same sequences, or --margin 0 if only the shards use them; a later run cannot \
-         add a margin; see docs/operate/shards.md#recovery",
+         have leased from the same sequences, or --margin 0 if only the shards use them or if you have moved \
+         them here; a later run cannot add a margin; see docs/operate/shards.md#recovery",
     )
 }
 
@@ -94,16 +98,21 @@ impl Group<'_> {
         Some(Finding::new(what, HINT).risking(Risk::RepeatedIds))
     }
 
-    /// Returns whether the cluster has lost grants of the shards. It may then have lost those of
-    /// workers too, which only the operator can know.
+    /// Returns whether the cluster has lost grants of the shards, or has never made them. It may then
+    /// lack those of workers too, which only the operator can know.
     pub(crate) fn needs_margin(
         &self,
         reading: &Reading,
         found: Option<&SequenceBody>,
         cluster: &str,
+        is_restored: bool,
     ) -> bool {
         // The cluster has granted ids again, although its mark may have passed them since.
         if reading.stopped_shard.is_some() {
+            return true;
+        }
+        // The marks prove nothing, because a staging clone has imported them too.
+        if reading.former_cluster.is_some() && !is_restored {
             return true;
         }
         // A restore has skipped enough, or nothing was lost.

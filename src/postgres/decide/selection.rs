@@ -84,7 +84,7 @@ fn matches(pattern: &str, key: &Key) -> bool {
         let rest = rest.and_then(|rest| rest.strip_prefix('.'));
         rest.is_some_and(|rest| rest == "*" || is_table(rest))
     };
-    let sequence = key.source.local_sequence();
+    let sequence = key.source.any_sequence();
     let is_sequence = sequence.is_some_and(|it| pattern == it.name || pattern == it.relation);
     is_sequence || is_table(pattern) || is_in(&key.schema) || is_in(&identifier(&key.schema))
 }

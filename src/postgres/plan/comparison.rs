@@ -12,6 +12,7 @@ use crate::postgres::decide::Wanted;
 use crate::postgres::decide::decision::{Change, PlannedSequence};
 use crate::postgres::decide::group::{self, Group, Part, Scope};
 use crate::postgres::decide::peers::Peers;
+use crate::postgres::decide::recovery::MARGIN_HINT;
 use crate::postgres::decide::rules::{self, CONVERT_HINT, REPAIR, STAGING};
 use crate::postgres::error::{Error, Finding, Risk};
 use crate::postgres::read::constraints;
@@ -27,6 +28,8 @@ use crate::postgres::state::survey::Survey;
 
 /// The number of damaged objects that a finding names.
 const NAMED_OBJECTS: usize = 3;
+/// The epoch of a cluster that has never been restored.
+const FIRST_EPOCH: u64 = 1;
 
 /// A sequence that is marked as local, and still has the cap of an unfinished conversion.
 #[derive(Debug)]
@@ -53,7 +56,7 @@ pub(crate) struct Comparison<'a> {
     /// Only the operator can decide these, and `convert` leaves them.
     pub(crate) undecided: Vec<Finding>,
     pub(crate) warnings: Vec<Finding>,
-    /// Whether the cluster has lost grants of the shards.
+    /// Whether the cluster lacks grants of the shards, so that `convert` needs `--margin`.
     pub(crate) needs_margin: bool,
 }
 
@@ -227,6 +230,9 @@ impl<'a> Comparison<'a> {
             }
         }
         let existing = existing::read(client, readings.iter().map(|(it, _)| &it.name)).await?;
+        // The full status waits for a frozen member, so only a recovery requests it.
+        let is_replaced = readings.iter().any(|(_, it)| it.former_cluster.is_some());
+        let is_restored = is_replaced && client.cluster().await?.epoch > FIRST_EPOCH;
         for (group, reading) in readings {
             let found = existing.get(&group.name);
             let is_selected = group.scope == Scope::Selected;
@@ -237,8 +243,13 @@ impl<'a> Comparison<'a> {
             let is_behind = found.is_some_and(|it| !it.retired && it.next.is_some())
                 && group.lost_grants(&reading, found).is_some();
             match group.decide(&reading, found, wanted) {
-                Ok(decision) => {
-                    self.needs_margin |= group.needs_margin(&reading, found, &self.cluster);
+                Ok(mut decision) => {
+                    if group.needs_margin(&reading, found, &self.cluster, is_restored) {
+                        self.needs_margin = true;
+                        if let Some(finding) = &mut decision.lost_grants {
+                            MARGIN_HINT.clone_into(&mut finding.hint);
+                        }
+                    }
                     let sequence = PlannedSequence { group, decision };
                     self.undecided
                         .extend(sequence.rejected_native_ids(shards).await?);

@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::decision::PlannedSequence;
+use crate::postgres::decide::ranges;
 use crate::postgres::decide::recovery;
 use crate::postgres::decide::rules::CONVERT_HINT;
-use crate::postgres::error::Finding;
+use crate::postgres::error::{Finding, Risk};
 use crate::postgres::plan::comparison::Comparison;
 use crate::postgres::state::keys::Key;
 use crate::postgres::state::survey::Survey;
@@ -32,7 +33,35 @@ impl Gaps {
         }
         gaps.add_unlisted_shards(comparison, surveys, wanted);
         gaps.add_margins(comparison, wanted);
+        for survey in surveys {
+            gaps.add_moved_ranges(surveys, survey, wanted);
+        }
         gaps
+    }
+
+    /// A run renews or records only the selected ranges, so a clone would keep the others.
+    fn add_moved_ranges(&mut self, surveys: &[Survey], survey: &Survey, wanted: &Wanted) {
+        for (sequence, keys) in survey.counters() {
+            if keys.iter().any(|key| wanted.selection.includes(key)) {
+                continue;
+            }
+            let range = survey.ranges.get(&sequence.oid);
+            let old = range.and_then(|(_, range)| ranges::recorded_address(surveys, survey, range));
+            let Some(old) = old.filter(|old| **old != survey.shard.address) else {
+                continue;
+            };
+            let relation = &sequence.relation;
+            let what = format!(
+                "the sequence {relation} is not selected, but has a range of {old}, so this database may be a clone"
+            );
+            let hint = "select its tables too; see docs/operate/shards.md#copies-and-rewinds";
+            let finding = Finding::new(what, hint).risking(Risk::RepeatedIds);
+            self.obstacles.push(
+                finding
+                    .caused_by("unselected range", relation)
+                    .on(&survey.shard),
+            );
+        }
     }
 
     fn add_unlisted_shards(

@@ -12,6 +12,7 @@ use highwater_client::Client;
 use serde::Deserialize;
 
 use crate::postgres::decide::Wanted;
+use crate::postgres::decide::bands::Bands;
 use crate::postgres::decide::decision::{Change, PlannedSequence};
 use crate::postgres::decide::group::{Local, Scope};
 use crate::postgres::decide::selection::Selection;
@@ -53,6 +54,7 @@ pub(crate) struct Plan<'a> {
     /// The options of the foreign server for a shard without one. `None` if all keys are native, so
     /// that no shard needs a link.
     pub(super) new_server: Option<link::ServerOptions>,
+    pub(super) bands: Bands,
     pub(crate) preview: Preview,
 }
 
@@ -122,12 +124,19 @@ impl<'a> Plan<'a> {
         Error::unless_empty(obstacles)?;
         let overlaps = overlaps::warnings(shards, sequences).await?;
         preview.warnings.extend(overlaps);
+        let mut linked = surveys.iter().flat_map(Survey::linked_keys);
+        let has_buffers = !is_native || linked.any(|(key, _)| !selection.includes(key));
+        let bands = Bands::decide(surveys, sequences, &comparison.peers, has_buffers);
+        tracing::debug!(?bands, "decided the bands for new keys");
+        let removals = surveys.iter().filter_map(|it| bands.warning(&it.shard));
+        preview.warnings.extend(removals);
         preview.warnings = Finding::merge(preview.warnings);
         Ok(Self {
             shards,
             surveys,
             comparison,
             new_server: new_server?,
+            bands,
             preview,
         })
     }

@@ -60,6 +60,8 @@ const SETUP: &str = "SELECT json_build_object(
     'has_guard', (SELECT count(*) = 2 + ('inspect_node' = ANY (routines))::integer
         FROM pg_event_trigger WHERE evtenabled IN ('O', 'A')
         AND evtname ~ '^highwater_(save_defaults|check_defaults|protect_schema)$'),
+    'band', (SELECT min(substring(pg_get_function_sqlbody(p.oid) FROM '[0-9]{1,18}')::bigint)
+        FROM pg_proc p WHERE (pronamespace, proname) = (to_regnamespace('highwater'), 'band')),
     'server', (SELECT coalesce((SELECT json_object_agg(option_name, option_value)
         FROM pg_options_to_table(srvoptions)), '{}') FROM pg_foreign_server
         WHERE srvname = 'highwater'),

@@ -50,7 +50,6 @@ pub(crate) struct Setup {
     pub(crate) database: String,
     pub(crate) database_oid: u32,
     pub(crate) has_dblink: bool,
-    /// Whether a read-only role can probe the nodes.
     /// Whether `convert` has run in this database or in its original.
     pub(crate) has_routines: bool,
     pub(crate) has_next_id: bool,
@@ -59,6 +58,8 @@ pub(crate) struct Setup {
     pub(crate) needs_record: bool,
     pub(crate) has_stand_in: bool,
     pub(crate) has_guard: bool,
+    /// The start of its band, if it has one.
+    pub(crate) band: Option<u64>,
     /// The options of the foreign server, if it exists.
     pub(crate) server: Option<BTreeMap<String, String>>,
     /// The number of further relations that a dump could lock.

@@ -133,6 +133,14 @@ impl Source {
         }
     }
 
+    /// Returns the key's own sequence, even if `convert` skips it.
+    pub(crate) fn any_sequence(&self) -> Option<&LocalSequence> {
+        match self {
+            Self::Unsupported(it) | Self::Marked(it) => Some(it),
+            _ => self.local_sequence(),
+        }
+    }
+
     /// Returns the reason why `convert` skips such a key, if it does.
     pub(crate) fn skip_reason(&self) -> Option<&'static str> {
         match self {

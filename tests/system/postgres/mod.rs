@@ -76,6 +76,7 @@ postgres_tests! {
 
     convert_handles_common_schemas: "test_convert.Schemas",
     convert_refuses_before_the_first_switch: "test_convert.Refusals",
+    convert_rejects_an_outdated_node: "test_outdated_node",
     convert_handles_roles_tokens_and_publications: "test_convert.Setups",
     convert_finishes_after_a_kill_at_each_step: "test_interruptions.Interruptions",
     #[ignore = "extends check_finds_each_problem: run scripts/test-release"]

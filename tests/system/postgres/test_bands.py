@@ -73,6 +73,10 @@ def band(shard):
     return shard.value("SELECT highwater.band()")
 
 
+def removals(result):
+    return [warning["what"] for warning in result["warnings"] if "removes the shard's band" in warning["what"]]
+
+
 class Shards(Conversion, IdCase):
     def convert_shards(self, *options, more="", count=2):
         shards = [self.shard(more) for _ in range(count)]
@@ -135,6 +139,24 @@ class Events(Shards):
             with self.subTest(name):
                 self.use_schema(f"exempt {name}")
                 self.assertEqual(int(self.migrate_and_insert(migration)), 1)
+
+    def test_guard_warns_about_repeated_ids_only_for_a_key_without_a_band(self):
+        repeats = ", so shards will repeat its ids"
+        for number, (columns, ending) in enumerate([
+            ("id serial", " until it is converted"),
+            ("id smallserial", repeats),
+            ("id smallserial, line serial", repeats),
+            ("id serial CHECK (id < 9)", repeats),
+            ("id int GENERATED ALWAYS AS IDENTITY (MINVALUE 2)", repeats),
+        ]):  # fmt: skip
+            with self.subTest(columns), self.session() as migrator:
+                messages = []
+                migrator.add_notice_handler(lambda notice, messages=messages: messages.append(notice.message_primary))
+
+                migrator.execute(f"CREATE TABLE notes{number} ({columns})")
+
+                self.assertIn(f"{self.schema}.notes{number}.id counts locally{ending}", messages)
+                self.assertEqual(insert(self.session(), table=f"notes{number}")[0] < FIRST_BAND, ending == repeats)
 
     def test_temporary_table_and_table_of_an_extension_get_no_trigger(self):
         admin = self.session(user="postgres")
@@ -325,21 +347,63 @@ class Commands(Shards):
         shards = self.convert_shards()
         self.migrate(shards, "CREATE TABLE photos_2 (id serial)")
 
-        for options in ["--margin", 1_000], []:
-            self.convert(*shards, *options)
-            self.assertEqual(list(map(band, shards)), [None, None])
+        self.assertIn("margin of a shared sequence ends below", *removals(self.convert(*shards, "--margin", 1_000)))
+        self.assertEqual(list(map(band, shards)), [None, None])
 
-    def test_skipped_key_turns_the_bands_off_until_it_is_marked(self):
-        first, _ = shards = self.convert_shards(more="CREATE TABLE photos_kinds (id smallserial)")
+        self.assertEqual(removals(self.convert(*shards)), [])
+        self.assertEqual(list(map(band, shards)), [None, None])
+
+    def test_run_that_leaves_a_new_table_local_keeps_the_bands(self):
+        shards = self.convert_shards()
+        bands = list(map(band, shards))
         self.migrate(shards)
 
-        self.convert(*shards, "--skip", "notes")
+        for options in ["--max-age", "1s", "--table", self.table], ["--skip", "notes"], ["--native", "--skip", "notes"]:
+            self.assertEqual(removals(self.convert(*shards, *options)), [])
+            self.assertEqual(list(map(band, shards)), bands)
+
+        for shard in shards:
+            self.assert_in_band(shard, shard.insert("notes"))
+
+    def test_run_that_leaves_a_new_table_local_takes_the_band_of_a_copy(self):
+        shards = self.convert_shards()
+        self.migrate(shards)
+        copy = self.shard()
+        self.server.run(f"DROP DATABASE {copy.name}")
+        self.server.run(f"CREATE DATABASE {copy.name} TEMPLATE {shards[0].name}")
+
+        self.assertIn("the same band", *removals(self.convert(copy, *shards, "--table", self.table)))
+
+        self.assertIsNone(band(copy))
+        self.assert_distinct([shard.insert("notes") for shard in [*shards, copy]])
+
+    def test_key_that_the_first_run_skips_prevents_bands_until_it_is_marked(self):
+        first, _ = shards = self.convert_shards(
+            "--skip", "notes", more=f"{NOTES}; CREATE TABLE photos_kinds (id smallserial)"
+        )
+
         first.run("ALTER TABLE notes ADD body text")
         self.assertEqual([band(first), first.value(TRIGGERS), first.insert("notes")], [None, 0, 1])
 
         self.migrate(shards, "COMMENT ON TABLE notes IS 'highwater: local'")
         self.convert(*shards)
         self.assertCountEqual(map(band, shards), [FIRST_BAND, 550_000])
+
+    def test_dump_is_restored_in_place_once_a_new_table_is_dropped(self):
+        first, second = shards = self.convert_shards()
+        ids = [shard.insert() for shard in shards]
+        dump = self.directory() / "dump"
+        run(programs() / "pg_dump", "-Fc", "-f", dump, first.address())
+        self.migrate(shards, "CREATE TABLE photos_new (id serial)")
+        restore = [programs() / "pg_restore", "--clean", "--if-exists", "--single-transaction", "-d", first.address(), dump]
+        self.assertIn("cannot drop", subprocess.run(restore, capture_output=True, text=True).stderr)
+
+        first.run("DROP TABLE photos_new")
+        run(*restore)
+        self.convert(*shards)
+
+        self.check(*shards)
+        self.assert_shared(*ids, first.insert(), second.insert())
 
     def test_single_database_has_no_band(self):
         (shard,) = self.convert_shards(count=1)
@@ -354,7 +418,7 @@ class Commands(Shards):
         self.assertNotIn(None, map(band, shards))
 
         self.migrate(shards, "CREATE TABLE photos_3 (id serial)")
-        self.convert(*shards, "--native")
+        self.assertIn("all keys are native", *removals(self.convert(*shards, "--native")))
         self.assertEqual([(band(shard), shard.value(TRIGGERS)) for shard in shards], [(None, 0)] * 2)
 
     def test_uninstall_removes_the_triggers(self):

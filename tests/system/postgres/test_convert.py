@@ -184,7 +184,8 @@ class Refusals(Conversion):
         moved.write_text(self.cluster.cli("sequence", "export", self.sequence, "--move"))
         other.cli("sequence", "import", moved)
         shard.run("DROP SERVER highwater CASCADE", "postgres")
-        other.convert(shard)
+        self.assertIn("--margin 0", other.convert(shard, code=CONFLICT))
+        other.convert(shard, "--margin", 0)
         other.postgres("discard", shard)
         self.assert_shared(shard.insert(), above=before)
 

@@ -54,6 +54,19 @@ class HarmlessRuns(Shards):
 
         self.assertEqual([shard.insert("photos_new") for shard in shards], [1, 1, 1])
 
+    def test_cycling_or_marked_sequence_of_a_default_is_skipped_by_its_name(self):
+        migration = "CREATE SEQUENCE slots MAXVALUE 100 CYCLE; CREATE TABLE jobs (id int DEFAULT nextval('slots'))"
+        shards = self.converted(migration, "--native")
+        self.assertIn("jobs.id counts locally", self.cluster.convert(*shards, code=CONFLICT))
+        self.assertIn("cycles or descends", self.cluster.convert(*shards, "--table", "slots", code=CONFLICT))
+
+        self.convert(*shards, "--skip", "slots")
+        for shard in shards:
+            shard.run("COMMENT ON SEQUENCE slots IS 'highwater: local'")
+
+        self.check(*shards, "--skip", "slots")
+        self.assertEqual([shard.insert("jobs") for shard in shards], [1, 1])
+
     def test_local_sequence_of_one_listed_shard_is_a_warning(self):
         for count in 1, 2:
             first, *_ = self.converted(FREE_SEQUENCE, "--native", count=count)

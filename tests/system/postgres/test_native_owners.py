@@ -103,6 +103,21 @@ class Events(Event):
 
         self.assert_only_renewal_helps(replica, "failover", "Fails")
 
+    def test_run_on_a_clone_must_select_its_native_keys(self):
+        self.original.run("CREATE TABLE photos_new (id serial)")
+        clone = Postgres(self, primary=self.server)
+        clone.run("SELECT pg_promote()")
+        address = self.address_on(clone)
+        new_table = "--table", f"{self.table}_new"
+
+        for arguments in [address], [address, "--renew"], [address, self.original]:
+            output = self.cluster.convert(*arguments, *new_table, code=CONFLICT)
+            self.assertRegex(output, f"{self.sequence} is not selected.*may be a clone\n.*select its tables too")
+        self.convert(address, self.original, *new_table, "--table", self.table)
+
+        self.assert_shared(*self.ids, *self.insert_on(self.server), *self.insert_on(clone))
+        self.convert(address, self.original, *new_table)
+
     def test_clone_and_its_original_get_new_ranges_if_both_are_listed(self):
         clone = Postgres(self, primary=self.server)
         clone.run("SELECT pg_promote()")

@@ -436,6 +436,7 @@ class StatedMargin(Restore):
         ids = self.convert()
         self.back_up()
         self.restore(floor=50_000_000)
+        self.assertNotIn("--margin", self.check(code=CHECK_FAILED))
 
         self.recover(margin=None)
 
@@ -492,6 +493,20 @@ class StatedMargin(Restore):
 
         self.assert_needs_margin()
 
+        self.cluster = own
+        self.check()
+
+    def test_native_shards_change_no_staging_clone_whose_marks_have_passed_their_ids(self):
+        self.sql("CREATE TABLE photos (id serial PRIMARY KEY)")
+        self.cluster.convert(*self.shards, "--native")
+        export = self.directory() / "export.json"
+        export.write_text(self.cluster.cli("sequence", "export"))
+        own, self.cluster = self.cluster, ListeningCluster(self, size=1)
+        self.cluster.cli("sequence", "import", export)
+
+        self.assert_needs_margin()
+
+        self.assertIn("convert --margin N", self.check(code=CHECK_FAILED))
         self.cluster = own
         self.check()
 

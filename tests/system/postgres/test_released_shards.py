@@ -396,6 +396,20 @@ class ReleasedShards(IdCase):
         insert = "INSERT INTO tenant.videos DEFAULT VALUES RETURNING id"
         self.assert_distinct([id for shard in shards for id in shard.run(insert, "postgres")])
 
+    def test_dump_from_before_the_upgrade_is_restored_into_a_new_database(self):
+        first, second = self.clone_shards()
+        dump = self.directory() / "dump"
+        run(programs() / "pg_dump", "-Fc", "-f", dump, str(first))
+        self.convert(first, second)
+        ids = first.insert("photos", 30) + second.insert("photos", 30)
+        restored = Database(self.server)
+
+        run(programs() / "pg_restore", "--single-transaction", "-d", str(restored), dump)
+        self.convert(restored, second, "--forget", first.recorded_address())
+
+        self.call("postgres", "check", restored, second)
+        self.assert_distinct(ids + restored.insert("photos", 30) + second.insert("photos", 30))
+
     def test_detach_refuses_a_shard_and_frees_its_copy(self):
         copy = Database(self.server, self.originals[0].name)
         shard = self.clone_shard(self.originals[0])

@@ -94,7 +94,8 @@ class Repeats(Buffers):
         self.lose_grants(lambda: copy_disk(member.data, snapshot), lambda _: copy_disk(snapshot, member.data))
         self.cluster.cli("sequence", "advance", SEQUENCE, self.lost_mark)
 
-        self.assertIn(f"the buffer of {SEQUENCE} has stopped", self.check(code=CHECK_FAILED))
+        hinted = f"the buffer of {SEQUENCE} has stopped.*\n.*`highwater postgres convert --margin N` on all shards"
+        self.assertRegex(self.check(code=CHECK_FAILED), hinted)
         self.assertIn("is not listed", self.cluster.convert(self.shards[0], "--margin", 1_000_000, code=CONFLICT))
         self.assert_stopped()
         self.sql("CALL highwater.discard('albums_id_seq')", FIRST, user="postgres")
