@@ -62,11 +62,8 @@ fn in_time(requested: Option<TimeLayout>, found: &SequenceBody) -> Option<Differ
 }
 
 /// Compares the settings of `sequence create`, in which an omitted setting requests its default.
-pub(crate) fn in_create(
-    requested: &CreateBody,
-    time: Option<TimeLayout>,
-    found: &SequenceBody,
-) -> Vec<Difference> {
+pub(crate) fn in_create(requested: &CreateBody, found: &SequenceBody) -> Vec<Difference> {
+    let time = requested.time;
     let default = Settings::default();
     let increment = requested
         .increment
@@ -88,6 +85,7 @@ pub(crate) fn in_create(
         max_lease: requested
             .max_lease
             .or(Some(u64::from(max_lease.get()).into())),
+        time,
     };
     let mut differences = in_numbers(&complete, found);
     differences.extend(in_time(time, found));
@@ -98,8 +96,8 @@ pub(crate) fn in_create(
 pub(crate) fn in_entry(mark: &Mark, found: &SequenceBody) -> Vec<Difference> {
     let mut differences = in_numbers(&mark.settings, found);
     // An export has every setting, so its entry without a layout is a counter.
-    if mark.time.is_some() || mark.state.is_some() {
-        differences.extend(in_time(mark.time, found));
+    if mark.settings.time.is_some() || mark.state.is_some() {
+        differences.extend(in_time(mark.settings.time, found));
     }
     if let Some(state) = mark.state {
         differences.extend(compare(

@@ -9,7 +9,6 @@
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use highwater_client::{ChangeStatus, Changes, Client, ClientError, Consistency, Run};
-use highwater_common::sequence::TimeLayout;
 use highwater_common::wire::{
     AlterBody, CreateBody, ImportResult, ImportedBody, Problem, ProblemCode, SequenceBody,
 };
@@ -156,8 +155,8 @@ impl<'a> Destination<'a> {
 
     /// Creates a sequence without a mark. An import would set the mark 0, which skips the id 0.
     async fn create_unused(self, mark: &Mark) -> Result<Sent, ClientError> {
-        let changes = self.changes().with_time(mark.time);
-        let created = changes
+        let created = self
+            .changes()
             .create_sequence(&mark.sequence, &mark.settings)
             .await;
         Ok(match split_rejection(created)? {
@@ -180,11 +179,11 @@ impl<'a> Destination<'a> {
     /// not leave a counter behind.
     async fn check_layout(self, mark: &Mark) -> Result<Option<Sent>, ClientError> {
         // A retired sequence grants nothing, so it is imported even without its layout.
-        let Some(layout) = mark.time.filter(|_| !mark.is_retired()) else {
+        if mark.settings.time.is_none() || mark.is_retired() {
             return Ok(None);
-        };
+        }
         let settings = &mark.settings;
-        if let Some(problem) = self.try_create(mark, settings, layout).await? {
+        if let Some(problem) = self.try_create(mark, settings).await? {
             return Ok(Some(Sent::rejected(mark, problem)));
         }
         // The commit explains a mark above the maximum.
@@ -199,10 +198,10 @@ impl<'a> Destination<'a> {
             start: Some(settings.start.map_or(1, value).max(mark.at_least()).into()),
             ..settings.clone()
         };
-        let Some(problem) = self.try_create(mark, &at_mark, layout).await? else {
+        let Some(problem) = self.try_create(mark, &at_mark).await? else {
             return Ok(None);
         };
-        let create = self.commands.create(&mark.sequence, settings, Some(layout));
+        let create = self.commands.create(&mark.sequence, settings);
         let mut sent = Sent::rejected(mark, problem);
         sent.fix = Some(format!(
             "the mark is ahead of this cluster's clock; if the layout is right, keep the \
@@ -216,9 +215,8 @@ impl<'a> Destination<'a> {
         self,
         mark: &Mark,
         settings: &CreateBody,
-        layout: TimeLayout,
     ) -> Result<Option<Problem>, ClientError> {
-        let dry = self.client.changes(Run::Dry).with_time(layout);
+        let dry = self.client.changes(Run::Dry);
         let rejection = split_rejection(dry.create_sequence(&mark.sequence, settings).await)?.err();
         // The commit handles a sequence that exists by now, and raises its mark.
         Ok(rejection.filter(|problem| !is_conflict(problem)))
@@ -242,7 +240,10 @@ impl<'a> Destination<'a> {
             // Any other rejection, such as that of a retired sequence, does not depend on the settings.
             Some(_) => return Ok(sent),
             // The commit has compared all that the entry specifies.
-            None if mark.value.is_some() && mark.time.is_none() && mark.state.is_none() => {
+            None if mark.value.is_some()
+                && mark.settings.time.is_none()
+                && mark.state.is_none() =>
+            {
                 return Ok(sent);
             }
             None => {}
@@ -266,10 +267,14 @@ impl<'a> Destination<'a> {
         if self.run == Run::Dry {
             return Ok(());
         }
-        if mark.time.is_some() && mark.value.is_some() {
-            let changes = self.changes().with_time(mark.time);
-            let converted = changes
-                .alter_sequence(&mark.sequence, &AlterBody::default())
+        if mark.settings.time.is_some() && mark.value.is_some() {
+            let conversion = AlterBody {
+                time: mark.settings.time,
+                ..AlterBody::default()
+            };
+            let converted = self
+                .changes()
+                .alter_sequence(&mark.sequence, &conversion)
                 .await;
             if let Err(problem) = split_rejection(converted)?
                 && !mark.is_retired()

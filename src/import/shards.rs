@@ -131,8 +131,9 @@ async fn fix(name: &SequenceName, client: &Client, commands: &ShellCommands, run
         column: None,
         cache: Some(found.cache.into()),
         max_lease: Some(u64::from(found.max_lease).into()),
+        time: found.time,
     };
     let retire = commands.retire(name);
-    let create = commands.create(name, &settings, found.time);
+    let create = commands.create(name, &settings);
     format!("run `{retire} && {create}`, and {REPEAT}")
 }

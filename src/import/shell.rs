@@ -1,6 +1,6 @@
 //! Builds the shell commands that the hints of an import suggest.
 
-use highwater_common::sequence::{SequenceName, TimeLayout};
+use highwater_common::sequence::SequenceName;
 use highwater_common::wire::CreateBody;
 
 /// A builder of `highwater sequence` commands for one cluster.
@@ -17,12 +17,7 @@ impl ShellCommands {
     }
 
     /// Returns the command that creates a sequence with these settings.
-    pub(super) fn create(
-        &self,
-        name: &SequenceName,
-        settings: &CreateBody,
-        time: Option<TimeLayout>,
-    ) -> String {
+    pub(super) fn create(&self, name: &SequenceName, settings: &CreateBody) -> String {
         let numbers = [
             ("start", settings.start),
             ("increment", settings.increment),
@@ -33,7 +28,8 @@ impl ShellCommands {
         let flags = numbers
             .into_iter()
             .filter_map(|(flag, number)| Some(format!(" --{flag} {}", number?)));
-        let flags = String::from_iter(flags.chain(time.map(|layout| format!(" --time {layout}"))));
+        let time = settings.time.map(|layout| format!(" --time {layout}"));
+        let flags = String::from_iter(flags.chain(time));
         format!("highwater sequence create {name}{flags}{}", self.connection)
     }
 }

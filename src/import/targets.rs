@@ -119,7 +119,6 @@ fn redirect(
         Spelling::Additional => {
             // The settings describe the sequence that the entry names.
             mark.settings = CreateBody::default();
-            mark.time = None;
             "also applies"
         }
         Spelling::Substitute => "applies",

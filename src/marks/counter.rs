@@ -228,7 +228,6 @@ impl Counter {
             settings: settings(values, max_value)?,
             sequence,
             origin,
-            time: None,
             state: None,
             warnings,
         })

@@ -1,7 +1,7 @@
 //! Validates the values of one table row or JSON object.
 
 use highwater_common::sequence::{IdForm, RangeCount, SequenceName, Settings, TimeLayout, source};
-use highwater_common::wire::{ColumnType, CreateBody, Number};
+use highwater_common::wire::{self, CreateBody, Number};
 
 use super::columns::{Column, Field};
 use super::number::{self, Reading};
@@ -29,7 +29,6 @@ pub(super) struct Entry {
     pub(super) value: Option<Number>,
     pub(super) settings: CreateBody,
     pub(super) origin: Origin,
-    pub(super) time: Option<TimeLayout>,
     pub(super) state: Option<SequenceState>,
     pub(super) warnings: Vec<Warning>,
 }
@@ -74,6 +73,7 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
         column: None,
         cache: number(Field::Cache)?,
         max_lease: number(Field::MaxLease)?,
+        time,
     };
     if let Some(Cell { text, .. }) = given(Field::ColumnType) {
         let column = column_type(text, sequence.as_str())?;
@@ -110,7 +110,6 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
         value,
         settings: body,
         origin: Origin::List,
-        time,
         state,
         warnings,
     })
@@ -132,7 +131,7 @@ fn state(text: &str, sequence: &SequenceName) -> Result<SequenceState, Problem> 
     })
 }
 
-pub(super) fn column_type(text: &str, sequence: &str) -> Result<ColumnType, Problem> {
+pub(super) fn column_type(text: &str, sequence: &str) -> Result<wire::Column, Problem> {
     text.parse().map_err(|error| {
         let why = format!("column of {sequence} is {}: {error}", Excerpt(text));
         Problem::new(why, "correct the type, or set max_value instead")

@@ -26,7 +26,7 @@ mod tests;
 use std::fmt;
 use std::sync::Arc;
 
-use highwater_common::sequence::{SequenceName, Settings, TimeLayout, source};
+use highwater_common::sequence::{SequenceName, Settings, source};
 use highwater_common::wire::{CreateBody, ImportBody, Number, SequenceBody};
 
 use self::counter::{Counter, Unusable};
@@ -72,7 +72,6 @@ pub(crate) struct Mark {
     /// The settings that the entry specifies. A column type has become `max_value`.
     pub(crate) settings: CreateBody,
     pub(crate) origin: Origin,
-    pub(crate) time: Option<TimeLayout>,
     /// Present in an export of Highwater.
     pub(crate) state: Option<SequenceState>,
 }
@@ -328,7 +327,6 @@ impl List<'_> {
             value: entry.value,
             settings: entry.settings,
             origin: entry.origin,
-            time: entry.time,
             state: entry.state,
         });
     }

@@ -44,9 +44,12 @@ impl SkewedCluster {
         });
         let fixture = TestCluster::start(cluster, directory).await;
         let client = fixture.client();
-        let settings = CreateBody::default();
+        let settings = CreateBody {
+            time: Some(TimeLayout::JS),
+            ..CreateBody::default()
+        };
         let name: SequenceName = "time".parse().unwrap();
-        let changes = client.changes(Run::Real).with_time(TimeLayout::JS);
+        let changes = client.changes(Run::Real);
         changes.create_sequence(&name, &settings).await.unwrap();
         let load = RecordedLoad::new(fixture.directory.path(), &name);
         let urls = fixture.cluster.urls();

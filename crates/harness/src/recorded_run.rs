@@ -121,12 +121,12 @@ impl RecordedRun {
         let client = client.deadline(READY_TIMEOUT).build()?;
         let mut names = Vec::new();
         for &(name, kind) in sequences {
-            let mut changes = client.changes(Run::Real);
+            let changes = client.changes(Run::Real);
             let mut settings = CreateBody::default();
             match kind {
                 SequenceKind::Counter(start) => settings.start = Some(start.into()),
                 SequenceKind::Cached(cache) => settings.cache = Some(cache.into()),
-                SequenceKind::TimeBased => changes = changes.with_time(TimeLayout::JS),
+                SequenceKind::TimeBased => settings.time = Some(TimeLayout::JS),
             }
             let name = sequence_name(name);
             let created = changes.create_sequence(&name, &settings).await;

@@ -1,6 +1,6 @@
 //! Parses the parts of statements that describe a counter, and passes over the rest.
 
-use highwater_common::wire::ColumnType;
+use highwater_common::wire::Column;
 use highwater_server::sql::{Cursor, Dialect, Token, Tokens, regclass};
 
 use super::super::counter::{Counter, Meaning};
@@ -88,7 +88,7 @@ pub(super) fn limit(mut cursor: Cursor<'_>) -> Option<u64> {
     } else {
         ""
     };
-    (kind + sign).parse::<ColumnType>().ok()?.limit(None).ok()
+    (kind + sign).parse::<Column>().ok().map(Column::max_value)
 }
 
 /// Returns the table, as it is written, and the column after `OWNED BY`.

@@ -107,10 +107,9 @@ impl<'a> Conversion<'a> {
             .filter(|_| decision.change == Change::Recreate)
         {
             let name = &self.sequence.group.name;
-            changes
-                .with_time(time)
-                .create_sequence(name, &entry.settings())
-                .await?;
+            let mut settings = entry.settings();
+            settings.time = Some(time);
+            changes.create_sequence(name, &settings).await?;
         }
         // The mark already leaves room for a block.
         let (_, results) = changes.import_exact(std::slice::from_ref(entry)).await?;

@@ -122,8 +122,8 @@ async fn send_level_4_commands(admin: &Client, name: &str) {
 /// Creates a time-based sequence under a new name, and leases from it.
 async fn send_level_5_commands(admin: &Client, name: &str) {
     let sequence: SequenceName = format!("{name}-time").parse().unwrap();
-    let changes = admin.changes(Run::Real).with_time(TimeLayout::JS);
-    let settings = body(json!({}));
+    let changes = admin.changes(Run::Real);
+    let settings = body(json!({"time": TimeLayout::JS}));
     changes.create_sequence(&sequence, &settings).await.unwrap();
     lease(admin, &sequence, None).await;
     lease(admin, &sequence, Some(&IdempotencyKey::random())).await;

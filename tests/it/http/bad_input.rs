@@ -501,7 +501,7 @@ async fn invalid_settings_marks_and_keys_are_rejected() {
                 400,
                 "unknown_field",
                 "invalid request body: unknown field `colour`: expected one of `start`, \
-                 `increment`, `max_value`, `column`, `cache`, `max_lease`",
+                 `increment`, `max_value`, `column`, `cache`, `max_lease`, `time`",
             ),
             invalid(
                 create("{\"cache\":\"18446744073709551616\"}"),
@@ -511,7 +511,7 @@ async fn invalid_settings_marks_and_keys_are_rejected() {
                 400,
                 "unknown_field",
                 "invalid request body: unknown field `cycle`: expected one of `start`, `increment`, \
-                 `max_value`, `column`, `cache`, `max_lease`",
+                 `max_value`, `column`, `cache`, `max_lease`, `time`",
             ),
             lease("")
                 .header(&format!("Idempotency-Key: {}", "k".repeat(256)))

@@ -240,7 +240,7 @@ const INVALID_ALTERATIONS: &[(&str, u16, &str, &str)] = &[
         400,
         "unknown_field",
         "invalid request body: unknown field `colour`: expected one of `start`, `increment`, \
-         `max_value`, `column`, `cache`, `max_lease`",
+         `max_value`, `column`, `cache`, `max_lease`, `time`",
     ),
     (
         "{}",

@@ -267,11 +267,12 @@ async fn buffer_serves_ordered_ids_and_replicas_agree() {
     let cluster = three_nodes(directory.path()).await;
     let client = client(&cluster);
     let name = "s".parse().unwrap();
-    let changes = client.changes(Run::Real).with_time(JS);
-    changes
-        .create_sequence(&name, &CreateBody::default())
-        .await
-        .unwrap();
+    let changes = client.changes(Run::Real);
+    let settings = CreateBody {
+        time: Some(JS),
+        ..CreateBody::default()
+    };
+    changes.create_sequence(&name, &settings).await.unwrap();
     let sequence = client.sequence("s").unwrap();
 
     let mut ids = Vec::new();

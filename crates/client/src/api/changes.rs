@@ -2,11 +2,11 @@
 
 use std::convert::identity;
 
-use highwater_common::sequence::{SequenceName, TimeLayout};
+use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
-    AdvanceBody, AdvancedBody, AlterBody, CreateBody, Extended, IdempotencyKey, ImportBody,
-    ImportResult, ImportedBody, ImportsBody, Number, ProblemCode, ProblemOutcome, PurgeBody,
-    PurgedBody, SequenceBody,
+    AdvanceBody, AdvancedBody, AlterBody, CreateBody, IdempotencyKey, ImportBody, ImportResult,
+    ImportedBody, ImportsBody, Number, ProblemCode, ProblemOutcome, PurgeBody, PurgedBody,
+    SequenceBody,
 };
 use reqwest::{Method, StatusCode};
 
@@ -40,26 +40,11 @@ pub enum Run {
 pub struct Changes<'a> {
     client: &'a Client,
     run: Run,
-    time: Option<TimeLayout>,
 }
 
 impl<'a> Changes<'a> {
     pub(crate) fn new(client: &'a Client, run: Run) -> Self {
-        Self {
-            client,
-            run,
-            time: None,
-        }
-    }
-
-    /// Makes the sequence that this value creates, alters or widens time-based: its ids then skip
-    /// ahead to the clock.
-    #[must_use]
-    pub fn with_time(self, layout: impl Into<Option<TimeLayout>>) -> Self {
-        Self {
-            time: layout.into(),
-            ..self
-        }
+        Self { client, run }
     }
 
     /// Creates a sequence. Also succeeds if the sequence already exists with the same settings.
@@ -77,9 +62,7 @@ impl<'a> Changes<'a> {
             .unchanged_if(|response| response.status() != StatusCode::CREATED);
         // If this call creates the sequence, any buffered ids are from before the name was retired.
         let mut invalidation = self.invalidation(InvalidationScope::Ids, [sequence.clone()]);
-        let response = invalidation
-            .call(request.with_body(&self.extended(settings)))
-            .await?;
+        let response = invalidation.call(request.with_body(settings)).await?;
         let change = response.change();
         if change == ChangeStatus::NotNeeded {
             invalidation.sequences.clear();
@@ -124,7 +107,7 @@ impl<'a> Changes<'a> {
         with_options: fn(Request) -> Request,
     ) -> Result<SequenceBody, ClientError> {
         let request = self.request(Method::PATCH, format!("/v1/sequences/{sequence}"));
-        let request = with_options(request).with_body(&self.extended(changes));
+        let request = with_options(request).with_body(changes);
         let mut invalidation = self.invalidation(InvalidationScope::Settings, [sequence.clone()]);
         invalidation.call(request).await?.parse_body(Some)
     }
@@ -274,14 +257,6 @@ impl<'a> Changes<'a> {
             parts.any(|part| part.result != ImportResult::Refused)
         });
         Ok((change, imported))
-    }
-
-    fn extended<B>(self, body: B) -> Extended<B> {
-        Extended {
-            body,
-            column: None,
-            time: self.time,
-        }
     }
 
     fn invalidation(

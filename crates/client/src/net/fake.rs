@@ -11,7 +11,7 @@ use highwater_common::clock::unix_ms;
 use highwater_common::sequence::{IdForm, Range, RangeCount, SequenceName, Settings, TimeLayout};
 use highwater_common::sync::IgnorePoison as _;
 use highwater_common::wire::{
-    AdvanceBody, AdvancedBody, CreateBody, Extended, GrantBody, GrantsBody, KEY_HEADER, LeaseBody,
+    AdvanceBody, AdvancedBody, CreateBody, GrantBody, GrantsBody, KEY_HEADER, LeaseBody,
     LeasePartBody, Number, Problem, ProblemOutcome, REPLAYED_HEADER, SequenceBody,
 };
 use reqwest::{Method, Request, Response, StatusCode};
@@ -181,8 +181,9 @@ impl State {
     }
 
     fn create(&mut self, name: SequenceName, request: &Request) -> Result<Response, Rejection> {
-        let Extended { body, time, .. } = body(request)?;
-        let settings = settings(&body, time)?;
+        let body: CreateBody = body(request)?;
+        let time = body.time;
+        let settings = settings(&body)?;
         let status = match self.sequences.get(&name) {
             Some(entry) if entry.settings == settings && entry.time == time => 200,
             Some(_) => {
@@ -303,7 +304,7 @@ fn key_of(request: &Request) -> Option<String> {
     key.to_str().ok().map(ToOwned::to_owned)
 }
 
-fn settings(body: &CreateBody, time: Option<TimeLayout>) -> Result<Settings, Rejection> {
+fn settings(body: &CreateBody) -> Result<Settings, Rejection> {
     let unsupported = |detail: String| (400, "unsupported_setting", detail);
     let default = Settings::default();
     let number = |number: Option<Number>, default: u64| match number {
@@ -318,7 +319,8 @@ fn settings(body: &CreateBody, time: Option<TimeLayout>) -> Result<Settings, Rej
         number(body.increment, default.increment().get())?,
         number(
             body.max_value,
-            time.map_or(default.max_value(), TimeLayout::default_max_value),
+            body.time
+                .map_or(default.max_value(), TimeLayout::default_max_value),
         )?,
         RangeCount::try_from(max_lease).map_err(|error| unsupported(error.to_string()))?,
     );

@@ -79,9 +79,9 @@ impl ImportBody {
             start: self.start,
             increment: self.increment,
             max_value: self.max_value,
-            column: None,
             cache: self.cache,
             max_lease: self.max_lease,
+            ..CreateBody::default()
         }
     }
 }

@@ -7,8 +7,6 @@ mod agent;
 mod cluster;
 mod code;
 mod column;
-mod column_type;
-mod extended;
 mod health;
 pub mod hint;
 mod import;
@@ -32,9 +30,7 @@ pub use cluster::{
     TransferBody, TransferredBody,
 };
 pub use code::ProblemCode;
-pub use column::Column;
-pub use column_type::{ColumnOverflow, ColumnType};
-pub use extended::Extended;
+pub use column::{Column, ColumnOverflow};
 pub use health::{HealthBody, HealthProblemBody, HealthProblemKind, HealthVerdict};
 pub use import::{ImportBody, ImportResult, ImportedBody, ImportsBody};
 pub use key::{
@@ -61,7 +57,6 @@ fn given<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 /// The request body of `PUT /v1/sequences/{name}`. Omitted settings take their defaults.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "test-util", schemars(transform = schema::add_time))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct CreateBody {
     /// The first id. Default: 1.
@@ -108,6 +103,18 @@ pub struct CreateBody {
         skip_serializing_if = "Option::is_none"
     )]
     pub max_lease: Option<Number>,
+    /// Makes the sequence time-based: js, snowflake, tso, `SINCE_MS:SHIFT` or an object. A new
+    /// sequence's `max_value` then defaults to 2^63 − 1, except with js.
+    #[serde(
+        default,
+        deserialize_with = "given",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[cfg_attr(
+        feature = "test-util",
+        schemars(schema_with = "schema::text_or_layout")
+    )]
+    pub time: Option<TimeLayout>,
 }
 
 /// The request body of `PATCH /v1/sequences/{name}`. Omitted settings keep their values. At least
@@ -115,7 +122,6 @@ pub struct CreateBody {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "test-util", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "test-util", schemars(extend("minProperties" = 1)))]
-#[cfg_attr(feature = "test-util", schemars(transform = schema::add_time))]
 #[serde(deny_unknown_fields, expecting = "an object")]
 pub struct AlterBody {
     /// The first id. It is immutable, so any value other than the current one is rejected.
@@ -165,6 +171,18 @@ pub struct AlterBody {
         skip_serializing_if = "Option::is_none"
     )]
     pub max_lease: Option<Number>,
+    /// Makes the sequence time-based: js, snowflake, tso, `SINCE_MS:SHIFT` or an object. A new
+    /// sequence's `max_value` then defaults to 2^63 − 1, except with js.
+    #[serde(
+        default,
+        deserialize_with = "given",
+        skip_serializing_if = "Option::is_none"
+    )]
+    #[cfg_attr(
+        feature = "test-util",
+        schemars(schema_with = "schema::text_or_layout")
+    )]
+    pub time: Option<TimeLayout>,
 }
 
 /// A sequence's settings and state: the response to `PUT`, `GET`, `PATCH` and

@@ -54,20 +54,14 @@ schema!(TimeLayout, {
     "additionalProperties": false,
 });
 
-/// Adds the `time` field of [`Extended`](super::Extended) to the schema of a request.
-pub(super) fn add_time(schema: &mut Schema) {
-    let time = json_schema!({
-        "description": "Makes the sequence time-based: js, snowflake, tso, SINCE_MS:SHIFT or an object. A new \
-                        sequence's max_value then defaults to 2^63 - 1, except with js.",
+/// Returns the schema of a time layout in a request, which may also be text.
+pub(super) fn text_or_layout(generator: &mut SchemaGenerator) -> Schema {
+    json_schema!({
         "oneOf": [
             {"type": "string", "pattern": "^(js|snowflake|tso|[0-9]{1,19}:(1[2-9]|2[0-2]))$"},
-            {"$ref": "#/components/schemas/TimeLayout"},
+            generator.subschema_for::<TimeLayout>(),
         ],
-    });
-    let properties = schema.get_mut("properties");
-    if let Some(properties) = properties.and_then(|properties| properties.as_object_mut()) {
-        properties.insert("time".to_owned(), time.into());
-    }
+    })
 }
 
 schema!(SequenceName, {

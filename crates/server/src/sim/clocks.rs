@@ -197,12 +197,12 @@ async fn run_worker(worker: Worker) -> turmoil::Result {
     let mut rng = StdRng::seed_from_u64(worker.seed);
     let client = workers::client(1..=worker.nodes);
     let sequence = "events".parse()?;
-    let changes = client.changes(Run::Real).with_time(LAYOUT);
-    while (changes
-        .create_sequence(&sequence, &CreateBody::default())
-        .await)
-        .is_err()
-    {}
+    let changes = client.changes(Run::Real);
+    let settings = CreateBody {
+        time: Some(LAYOUT),
+        ..CreateBody::default()
+    };
+    while changes.create_sequence(&sequence, &settings).await.is_err() {}
     loop {
         // A large lease spans several milliseconds, so the next one starts at the mark.
         let count = RangeCount::constant(*[1, 100, 20_000].choose(&mut rng).unwrap());

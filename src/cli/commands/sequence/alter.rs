@@ -3,7 +3,7 @@
 
 use highwater_client::ClientError;
 use highwater_common::sequence::TimeLayout;
-use highwater_common::wire::{AlterBody, ColumnType, Number, SequenceBody, hint};
+use highwater_common::wire::{AlterBody, Column, Number, SequenceBody, hint};
 
 use super::{Change, column};
 use crate::cli::args::{block_on, parse_absolute};
@@ -33,7 +33,7 @@ struct Alterations {
     /// Limit the ids to the SQL type of the column that stores them, such as smallint, integer,
     /// bigint or "int unsigned"; js means 2^53 - 1
     #[arg(long, value_name = "TYPE")]
-    column: Option<ColumnType>,
+    column: Option<Column>,
     /// Number of ids that the leader reserves per commit; with 0, every grant is committed
     #[arg(long, value_name = "N", value_parser = parse_absolute)]
     cache: Option<u64>,
@@ -50,9 +50,9 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
     let max_value = column::limit(args.settings.max_value, args.settings.column)?;
     let body = AlterBody {
         max_value,
-        column: None,
         cache: args.settings.cache.map(Number::from),
         max_lease: args.settings.max_lease.map(Number::from),
+        time: args.settings.time,
         ..AlterBody::default()
     };
     let altered = if args.allow_string_ids {
@@ -79,7 +79,7 @@ fn alter(args: &Args, body: &AlterBody, output: &Output) -> Result<SequenceBody,
     let change = &args.change;
     let name = &args.change.sequence;
     let client = change.connect.client()?;
-    let changes = client.changes(change.run()).with_time(args.settings.time);
+    let changes = client.changes(change.run());
     match block_on(changes.alter_sequence(name, body))? {
         Err(error) if offers_widening(&error) && change.can_confirm() => {
             confirmation::ask(
@@ -105,6 +105,6 @@ fn widen(args: &Args, body: &AlterBody) -> Result<SequenceBody, CliError> {
     let change = &args.change;
     // The connections of a client do not outlive the runtime of one `block_on`.
     let client = change.connect.client()?;
-    let changes = client.changes(change.run()).with_time(args.settings.time);
+    let changes = client.changes(change.run());
     change.with_context(block_on(changes.widen_sequence(&change.sequence, body))?)
 }

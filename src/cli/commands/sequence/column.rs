@@ -1,6 +1,6 @@
 //! The `--column` option of `sequence create` and `sequence alter`.
 
-use highwater_common::wire::{ColumnType, Number};
+use highwater_common::wire::{Column, Number};
 
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
@@ -8,7 +8,7 @@ use crate::cli::error::CliError;
 /// Converts `--max-value` and `--column` to the request's `max_value`.
 pub(super) fn limit(
     max_value: Option<u64>,
-    column: Option<ColumnType>,
+    column: Option<Column>,
 ) -> Result<Option<Number>, CliError> {
     let Some(column) = column else {
         return Ok(max_value.map(Number::from));

@@ -18,7 +18,7 @@ use clap::Subcommand;
 use highwater_client::{ChangeStatus, Client, ClientError, Consistency, ListQuery, Reads, Run};
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
-    ColumnType, CreateBody, Number, ProblemCode, SequenceBody, SequencesBody,
+    Column, CreateBody, Number, ProblemCode, SequenceBody, SequencesBody,
 };
 
 use crate::cli::args::{Connect, block_on};
@@ -205,7 +205,7 @@ struct Create {
     /// Limit the ids to the SQL type of the column that stores them, such as smallint, integer,
     /// bigint or "int unsigned"; js means 2^53 - 1
     #[arg(long, value_name = "TYPE")]
-    column: Option<ColumnType>,
+    column: Option<Column>,
     /// Number of ids that the leader reserves per commit and grants from memory. A cache is faster,
     /// but a leader change skips its unused ids. With 0, every grant is committed [default: 0]
     #[arg(long)]
@@ -245,10 +245,11 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
         column: None,
         cache: args.cache.map(Number::from),
         max_lease: args.max_lease.map(Number::from),
+        time: args.time,
     };
     let Change { sequence, .. } = &args.change;
     let client = args.change.connect.client()?;
-    let changes = client.changes(args.change.run()).with_time(args.time);
+    let changes = client.changes(args.change.run());
     let created = block_on(async {
         let mut created = changes.create_sequence(sequence, &settings).await;
         if let Err(ClientError::Refused { problem }) = &mut created
@@ -258,7 +259,7 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
                 .sequence(sequence)
                 .await
         {
-            let differences = conflict::in_create(&settings, args.time, &found);
+            let differences = conflict::in_create(&settings, &found);
             if !differences.is_empty() {
                 problem.detail = conflict::describe(&differences);
             }

@@ -4,7 +4,7 @@
 use std::fmt::Debug;
 
 use highwater_common::wire::{
-    AdmitBody, AdvanceBody, AlterBody, CreateBody, Extended, ImportBody, LeaseBody, LeasePartBody,
+    AdmitBody, AdvanceBody, AlterBody, CreateBody, ImportBody, LeaseBody, LeasePartBody,
     ReplaceBody, TransferBody,
 };
 use serde::Serialize;
@@ -16,7 +16,6 @@ use super::json::{List, Object, parse};
 pub fn bodies(bytes: &[u8]) {
     assert_round_trip::<CreateBody>(bytes);
     assert_round_trip::<AlterBody>(bytes);
-    drop(parse::<Object<Extended<CreateBody>>>(bytes));
     assert_round_trip::<LeaseBody>(bytes);
     assert_round_trip::<AdvanceBody>(bytes);
     assert_round_trip::<TransferBody>(bytes);

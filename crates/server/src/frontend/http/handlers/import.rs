@@ -68,7 +68,7 @@ fn part(body: &ImportBody) -> Result<ImportPart, ApiError> {
     let named = [start, increment, max_value, cache, max_lease];
     Ok(ImportPart {
         sequence: sequence.parse().map_err(ApiError::InvalidName)?,
-        settings: settings(&body.settings(), None, None)?,
+        settings: settings(&body.settings())?,
         named: NamedSettings(named.map(Option::is_some)),
         at_least: bounded(*at_least, "at_least", ANY_VALUE)?,
     })

@@ -6,7 +6,7 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use highwater_common::sequence::{RangeCount, Settings, TimeLayout};
 use highwater_common::wire::{
-    AdvanceBody, AdvancedBody, AlterBody, ColumnType, CreateBody, Extended, Number, PurgeBody,
+    AdvanceBody, AdvancedBody, AlterBody, Column, CreateBody, Number, PurgeBody,
 };
 use serde::{Deserialize, Serialize};
 
@@ -105,14 +105,14 @@ pub(crate) async fn purge(
 
 pub(crate) async fn create(
     Name(name): Name,
-    write: WriteRequest<ChangeOptions, Object<Extended<CreateBody>>>,
+    write: WriteRequest<ChangeOptions, Object<CreateBody>>,
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
-    let Extended { body, column, time } = &write.body.0;
-    let settings = settings(body, *column, *time)?;
+    let body = &write.body.0;
+    let settings = settings(body)?;
     let service = &write.service;
     let dry_run = write.options.dry_run;
-    let created = service.create(write.context(), name.clone(), settings, *time, dry_run);
+    let created = service.create(write.context(), name.clone(), settings, body.time, dry_run);
     let created = created.await?;
     let status = if created.fresh {
         StatusCode::CREATED
@@ -124,14 +124,14 @@ pub(crate) async fn create(
 
 pub(crate) async fn alter(
     Name(name): Name,
-    write: WriteRequest<AlterOptions, Object<Extended<AlterBody>>>,
+    write: WriteRequest<AlterOptions, Object<AlterBody>>,
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
-    let Extended { body, column, time } = &write.body.0;
+    let body = &write.body.0;
     let alter = Alter {
         sequence: name.clone(),
-        changes: changes(body, *column, *time)?,
-        time: *time,
+        changes: changes(body)?,
+        time: body.time,
     };
     let service = &write.service;
     let dry_run = write.options.dry_run;
@@ -189,11 +189,7 @@ pub(crate) async fn advance(
     Ok(mark_replayed(response, advanced.execution))
 }
 
-pub(super) fn settings(
-    body: &CreateBody,
-    column: Option<ColumnType>,
-    time: Option<TimeLayout>,
-) -> Result<Settings, ApiError> {
+pub(super) fn settings(body: &CreateBody) -> Result<Settings, ApiError> {
     let default = Settings::default();
     let cache = cache(body.cache)?.unwrap_or(default.cache());
     let max_lease = max_lease(body.max_lease)?;
@@ -203,9 +199,10 @@ pub(super) fn settings(
     };
     let start = value(body.start, "start", default.start())?;
     let increment = value(body.increment, "increment", default.increment().get())?;
-    let max_value = max_value(body.max_value, column)?.or(time.map(TimeLayout::default_max_value));
+    let max_value =
+        max_value(body.max_value, body.column)?.or(body.time.map(TimeLayout::default_max_value));
     let max_value = max_value.unwrap_or(default.max_value());
-    let max_lease = max_lease.unwrap_or(match (time, increment.try_into()) {
+    let max_lease = max_lease.unwrap_or(match (body.time, increment.try_into()) {
         (Some(layout), Ok(increment)) => layout.fit(default.max_lease(), increment),
         _ => default.max_lease(),
     });
@@ -215,12 +212,8 @@ pub(super) fn settings(
         .with_cache(cache))
 }
 
-fn changes(
-    body: &AlterBody,
-    column: Option<ColumnType>,
-    time: Option<TimeLayout>,
-) -> Result<Changes, ApiError> {
-    if *body == AlterBody::default() && column.is_none() && time.is_none() {
+fn changes(body: &AlterBody) -> Result<Changes, ApiError> {
+    if *body == AlterBody::default() {
         return Err(ApiError::NothingToAlter);
     }
     let value = |number: Option<Number>, field| {
@@ -230,7 +223,7 @@ fn changes(
     Ok(Changes {
         start: value(body.start, "start")?,
         increment: value(body.increment, "increment")?,
-        max_value: max_value(body.max_value, column)?,
+        max_value: max_value(body.max_value, body.column)?,
         cache: cache(body.cache)?,
         max_lease: max_lease(body.max_lease)?,
     })
@@ -238,7 +231,7 @@ fn changes(
 
 pub(super) const ANY_VALUE: &str = "0 to 2^64 - 1";
 
-fn max_value(number: Option<Number>, column: Option<ColumnType>) -> Result<Option<u64>, ApiError> {
+fn max_value(number: Option<Number>, column: Option<Column>) -> Result<Option<u64>, ApiError> {
     let number = number.map(|number| bounded(number, "max_value", ANY_VALUE));
     match (number.transpose()?, column) {
         (number, Some(column)) => column
@@ -289,7 +282,7 @@ mod tests {
 
     #[test]
     fn empty_alter_is_rejected() {
-        let error = changes(&AlterBody::default(), None, None).unwrap_err();
+        let error = changes(&AlterBody::default()).unwrap_err();
 
         assert_eq!(error, ApiError::NothingToAlter);
         assert_eq!(
@@ -329,7 +322,7 @@ mod tests {
         ];
 
         for (body, text) in bodies {
-            assert_eq!(changes(&body, None, None).unwrap_err().to_string(), text);
+            assert_eq!(changes(&body).unwrap_err().to_string(), text);
         }
     }
 }
