@@ -46,6 +46,9 @@ fn constants(module: &str, text: &str) -> Constants {
     let mut found = Constants::new();
     let parts: Vec<_> = code.split("const ").collect();
     for (before, part) in parts.iter().zip(parts.iter().skip(1)) {
+        if part.starts_with("fn ") {
+            continue;
+        }
         let Some((declaration, rest)) = part.split_once(" = ") else {
             continue;
         };
