@@ -95,8 +95,13 @@ pub(crate) struct Margin {
 }
 
 impl Margin {
+    /// Returns the margin that the old counter at `mark` has in an existing sequence.
+    pub(crate) fn of(found: &SequenceBody, mark: &Mark) -> Self {
+        Self::below(found.start, value(found.increment), mark)
+    }
+
     /// Returns the margin that the old counter at `mark` has below a sequence's `start`.
-    pub(crate) fn below(start: Number, increment: u64, mark: &Mark) -> Self {
+    fn below(start: Number, increment: u64, mark: &Mark) -> Self {
         let start = value(start);
         let limit = (start > 0).then(|| start.saturating_sub(increment));
         let left = limit.and_then(|limit| limit.checked_sub(mark.at_least()));

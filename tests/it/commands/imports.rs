@@ -172,11 +172,11 @@ fn suggested_flag(errors: &str) -> String {
 async fn hints_for_narrow_columns_lead_to_the_largest_margins_that_fit() {
     let node = Fixture::start().await;
     let marks = "sequence,at_least,increment,column\nwide,5,,int\npublic.p,767,,smallserial\n\
-        sparse,1,20000,smallint\nlast,10001,20000,smallint\nfull,32766,,smallint";
+        sparse,1,10000,smallint\nlast,19001,10000,smallint\nfull,32766,,smallint";
     let mut command = "sequence import - --margin 1000000".to_owned();
 
     for expected in [
-        "--margin-for last=9999,public.p=16000,sparse=16383",
+        "--margin-for last=1000,public.p=16000,sparse=11383",
         "--skip full",
     ] {
         let flag = suggested_flag(&node.run(&command, marks, 2).err);
@@ -185,9 +185,9 @@ async fn hints_for_narrow_columns_lead_to_the_largest_margins_that_fit() {
         command = format!("{command} {flag}");
     }
     for (largest, larger) in [
-        ("=9999", "=10000"),
+        ("last=1000", "last=1001"),
         ("=16000", "=16001"),
-        ("=16383", "=16384"),
+        ("=11383", "=11384"),
     ] {
         let error = node.run(&command.replace(largest, larger), marks, 2).err;
         assert!(error.contains("in place of any earlier margin"), "{error}");
@@ -197,7 +197,7 @@ async fn hints_for_narrow_columns_lead_to_the_largest_margins_that_fit() {
     }
 
     let first_ids = ["wide", "public.p", "sparse", "last"].map(|name| node.next(name));
-    assert_eq!(first_ids, [1_000_006, 16_768, 20_001, 20_001]);
+    assert_eq!(first_ids, [1_000_006, 16_768, 30_001, 30_001]);
     node.run("next last", "", 5);
 }
 

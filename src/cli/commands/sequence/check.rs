@@ -100,9 +100,7 @@ async fn check(
             None => state_of_missing(client, &mark.sequence).await?,
         };
         let finding = if args.margin {
-            margins.extend(
-                found.map(|found| Margin::below(found.start, value(found.increment), &mark)),
-            );
+            margins.extend(found.map(|found| Margin::of(found, &mark)));
             check_old_counter(&mark, state)
         } else {
             check_stored_id(&mark, state)
@@ -148,11 +146,10 @@ fn check_stored_id(mark: &Mark, state: State<'_>) -> Option<FindingKind> {
     }
 }
 
-/// Checks that an old counter is below its sequence's `start`, where Highwater's ids begin.
+/// Checks that an old counter is within its margin, below Highwater's ids.
 fn check_old_counter(mark: &Mark, state: State<'_>) -> Option<FindingKind> {
-    let is_below = |start| mark.at_least() < start;
     match state {
-        State::Exists(found) if found.start.get().is_some_and(is_below) => None,
+        State::Exists(found) if Margin::of(found, mark).left.is_some() => None,
         State::Exists(_) => Some(FindingKind::AboveLimit),
         // The margin of a purged sequence is unknown.
         State::Purged | State::Unknown => Some(FindingKind::UnknownSequence),
