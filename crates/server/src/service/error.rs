@@ -159,7 +159,7 @@ impl ServiceError {
             Self::At { error, .. } => error.add_facts(problem),
             Self::NoCluster => problem.waiting_for_cluster = true,
             Self::Quota(QuotaError::Ids { limit, .. }) => {
-                problem.ids_per_second = Some(limit.get())
+                problem.ids_per_second = Some(limit.get());
             }
             Self::Quota(QuotaError::Lease { limit, .. }) => problem.lease_max = Some(*limit),
             _ => {}

@@ -85,18 +85,9 @@ impl<G> Leased<G> {
 }
 
 impl Leased<Vec<Grant>> {
-    /// Pairs the grant of a single lease with its request.
-    fn of_single(
-        &self,
-        part: GrantPart,
-        cached: bool,
-    ) -> Result<Leased<GrantedLease>, ServiceError> {
-        let grant = *self.granted.first().ok_or_else(unexpected_outcome)?;
-        Ok(self.with(GrantedLease {
-            part,
-            grant,
-            cached,
-        }))
+    /// Returns the grant of a single lease.
+    fn only_grant(&self) -> Result<Grant, ServiceError> {
+        self.granted.first().copied().ok_or_else(unexpected_outcome)
     }
 }
 
@@ -139,7 +130,12 @@ impl Service {
         let replay = self.replay_over_quota(exceeded, key, &parts, context);
         let leased = grants(replay.await?)?;
         let cached = self.consensus.tables().is_cached(&part.sequence);
-        let leased = leased.of_single(part, cached)?;
+        let grant = leased.only_grant()?;
+        let leased = leased.with(GrantedLease {
+            part,
+            grant,
+            cached,
+        });
         self.record_grants(context, leased.as_slice(), started)
             .await;
         Ok(leased)
@@ -185,7 +181,12 @@ impl Service {
         let leased = committed
             .and_then(|committed| grants(committed).map_err(ServiceError::without_position))
             .map_err(|error| self.refine_exhausted(error, &part.sequence))?;
-        let leased = leased.of_single(part, cached)?;
+        let grant = leased.only_grant()?;
+        let leased = leased.with(GrantedLease {
+            part,
+            grant,
+            cached,
+        });
         self.record_grants(context, leased.as_slice(), started)
             .await;
         Ok(leased)
