@@ -27,7 +27,7 @@ fn builder(builder: ClientBuilder) -> ClientBuilder {
 async fn handles(client: &Client) -> Result<(), Box<dyn Error>> {
     let albums = client.sequence("albums")?;
     let _: u64 = albums.next_id().await?;
-    let _: Option<u64> = albums.try_next_id();
+    let _id: Option<u64> = albums.try_next_id();
     let _blocking = albums.blocking();
     let _covered = albums.remaining_time();
     albums.discard();

@@ -28,16 +28,22 @@ pub(crate) struct Bands {
     pub(crate) assigned: BTreeMap<ShardId, u64>,
 }
 
+/// The setting of the shards' converted keys after a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ConvertedKeys {
+    AllNative,
+    SomeBuffered,
+}
+
 impl Bands {
-    /// Decides for shards on which a key has a buffer after the run, or on which none has.
     pub(crate) fn decide(
         surveys: &[Survey],
         sequences: &[PlannedSequence<'_>],
         peers: &Peers,
-        has_buffers: bool,
+        converted: ConvertedKeys,
     ) -> Self {
         let leaves_local_key = leaves_local_key(surveys, sequences);
-        if !has_buffers && !leaves_local_key {
+        if converted == ConvertedKeys::AllNative && !leaves_local_key {
             return Self::off(surveys, "all keys are native");
         }
         // The run may omit a sequence, or its table may be dropped.

@@ -17,6 +17,8 @@ use crate::postgres::decide::reading::{Leased, Reading};
 use crate::postgres::error::{Finding, Risk};
 use crate::postgres::state::record::SharedSettings;
 
+/// The epoch of a cluster that has never been restored.
+const FIRST_EPOCH: u64 = 1;
 const SMALLINT_MAX: u64 = i16::MAX.unsigned_abs() as u64;
 /// An id that no shard has leased may advance its sequence by this fraction of the remaining ids.
 const STRAY_DIVISOR: u64 = 10;
@@ -99,18 +101,20 @@ impl Group<'_> {
     }
 
     /// Returns whether the cluster has lost grants of the shards, or has never made them. It may then
-    /// lack those of workers too, which only the operator can know.
+    /// lack those of workers too, which only the operator can know. `epoch` is that of the cluster, which
+    /// must be known if the shards record another one.
     pub(crate) fn needs_margin(
         &self,
         reading: &Reading,
         found: Option<&SequenceBody>,
         cluster: &str,
-        is_restored: bool,
+        epoch: Option<u64>,
     ) -> bool {
         // The cluster has granted ids again, although its mark may have passed them since.
         if reading.stopped_shard.is_some() {
             return true;
         }
+        let is_restored = epoch.is_some_and(|epoch| epoch > FIRST_EPOCH);
         // The marks prove nothing, because a staging clone has imported them too.
         if reading.former_cluster.is_some() && !is_restored {
             return true;

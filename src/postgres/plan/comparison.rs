@@ -28,8 +28,6 @@ use crate::postgres::state::survey::Survey;
 
 /// The number of damaged objects that a finding names.
 const NAMED_OBJECTS: usize = 3;
-/// The epoch of a cluster that has never been restored.
-const FIRST_EPOCH: u64 = 1;
 
 /// A sequence that is marked as local, and still has the cap of an unfinished conversion.
 #[derive(Debug)]
@@ -232,7 +230,11 @@ impl<'a> Comparison<'a> {
         let existing = existing::read(client, readings.iter().map(|(it, _)| &it.name)).await?;
         // The full status waits for a frozen member, so only a recovery requests it.
         let is_replaced = readings.iter().any(|(_, it)| it.former_cluster.is_some());
-        let is_restored = is_replaced && client.cluster().await?.epoch > FIRST_EPOCH;
+        let epoch = if is_replaced {
+            Some(client.cluster().await?.epoch)
+        } else {
+            None
+        };
         for (group, reading) in readings {
             let found = existing.get(&group.name);
             let is_selected = group.scope == Scope::Selected;
@@ -244,7 +246,7 @@ impl<'a> Comparison<'a> {
                 && group.lost_grants(&reading, found).is_some();
             match group.decide(&reading, found, wanted) {
                 Ok(mut decision) => {
-                    if group.needs_margin(&reading, found, &self.cluster, is_restored) {
+                    if group.needs_margin(&reading, found, &self.cluster, epoch) {
                         self.needs_margin = true;
                         if let Some(finding) = &mut decision.lost_grants {
                             MARGIN_HINT.clone_into(&mut finding.hint);

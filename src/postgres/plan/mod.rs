@@ -12,7 +12,7 @@ use highwater_client::Client;
 use serde::Deserialize;
 
 use crate::postgres::decide::Wanted;
-use crate::postgres::decide::bands::Bands;
+use crate::postgres::decide::bands::{Bands, ConvertedKeys};
 use crate::postgres::decide::decision::{Change, PlannedSequence};
 use crate::postgres::decide::group::{Local, Scope};
 use crate::postgres::decide::selection::Selection;
@@ -125,8 +125,12 @@ impl<'a> Plan<'a> {
         let overlaps = overlaps::warnings(shards, sequences).await?;
         preview.warnings.extend(overlaps);
         let mut linked = surveys.iter().flat_map(Survey::linked_keys);
-        let has_buffers = !is_native || linked.any(|(key, _)| !selection.includes(key));
-        let bands = Bands::decide(surveys, sequences, &comparison.peers, has_buffers);
+        let converted = if is_native && linked.all(|(key, _)| selection.includes(key)) {
+            ConvertedKeys::AllNative
+        } else {
+            ConvertedKeys::SomeBuffered
+        };
+        let bands = Bands::decide(surveys, sequences, &comparison.peers, converted);
         tracing::debug!(?bands, "decided the bands for new keys");
         let removals = surveys.iter().filter_map(|it| bands.warning(&it.shard));
         preview.warnings.extend(removals);

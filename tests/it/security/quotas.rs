@@ -181,10 +181,7 @@ async fn retry_of_a_granted_lease_pays_no_ids_at_any_node() {
     ];
     let cluster = three_nodes_with(directory.path(), program(), &quotas).await;
     let [first, second] = [1, 2].map(|node| Worker {
-        url: format!(
-            "http://{}",
-            address(&cluster.data_dir(node).unwrap(), "api")
-        ),
+        url: format!("http://{}", address(cluster.data_dir(node).unwrap(), "api")),
         headers: Vec::new(),
     });
     first.assert_retries_are_free("plain").await;

@@ -240,7 +240,7 @@ fn text(status: &ClusterBody, health: &HealthBody) -> String {
         text.push_str(&format!("voter failures tolerated: {losses}\n"));
     }
     if health.verdict != HealthVerdict::Healthy {
-        text.push_str(&format!("{}\n", Check::of(&health).text()));
+        text.push_str(&format!("{}\n", Check::of(health).text()));
     }
     if let Some(levels) = levels(*feature_level, members) {
         text.push_str(&levels);
