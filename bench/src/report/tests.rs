@@ -67,6 +67,7 @@ fn expected_ratio(header: &str, row: &Row, rows: &[Row]) -> f64 {
                 ("Ids/s from the buffer", "Ids/s from Redis"),
                 ("Ids/s", "Ids/s with one `lease` call per id"),
                 ("Ids/s", "Ids/s from redis-py"),
+                ("Shard, ms", "Plain database, ms"),
             ];
             let divide =
                 |(dividend, divisor)| Some(median(row.get(dividend)?) / median(row.get(divisor)?));

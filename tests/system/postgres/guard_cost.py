@@ -48,7 +48,7 @@ def measure(case: Any) -> None:
     print(f"PostgreSQL {plain.info.parameter_status('server_version')}, {TABLES:,} tables, ms of CPU")
     for name, statement in STATEMENTS.items():
         rounds = [(cpu_ms(plain, statement), cpu_ms(shard, statement)) for _ in range(ROUNDS)]
-        without, guarded = map(statistics.median, zip(*rounds))
+        without, guarded = (round(statistics.median(times), 2) for times in zip(*rounds))
         print(f"| `{name}` | {without:.2f} | {guarded:.2f} | {guarded / without:.1f} |")
 
 
