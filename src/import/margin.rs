@@ -241,6 +241,13 @@ fn start_of_existing(
     if value(found.start) <= end {
         return Err(Reason::Exists { start: found.start });
     }
+    // The first block must be above the margin too. A sequence with a mark may come from an earlier
+    // import without that room, which must stay repeatable.
+    let limit = value(found.start).saturating_sub(value(found.increment));
+    if found.high.is_none() && limit < end {
+        let start = (limit + 1).into();
+        return Err(Reason::Exists { start });
+    }
     let Some(listed) = settings.start else {
         return Ok(found.start);
     };

@@ -145,6 +145,12 @@ async fn margin_leaves_room_for_a_block_above_its_limit() {
         node.run("sequence check - --margin", &marks(name, limit + 1), 10);
         assert_eq!(node.next(name), limit + 50);
     }
+
+    for (name, start, exit) in [("low", 1049, 2), ("high", 1050, 0)] {
+        let create = format!("sequence create {name} --start {start} --increment 50");
+        node.run(&create, "", 0);
+        node.run("sequence import - --margin 10", &marks(name, 990), exit);
+    }
 }
 
 #[tokio::test]
