@@ -99,7 +99,7 @@ impl Bands {
     pub(crate) fn warning(&self, shard: &Database) -> Option<Finding> {
         let reason = shard.setup.band.and(self.removed.get(&shard.id))?;
         let what = format!("this run removes the shard's band, because {reason}");
-        let hint = "convert each new table before its first insert, or shards will repeat its ids; \
+        let hint = "convert each new table before its next insert, or shards will repeat its ids; \
             see docs/reference/shards.md#new-tables";
         Some(Finding::new(what, hint).on(shard))
     }

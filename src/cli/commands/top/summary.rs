@@ -74,7 +74,7 @@ fn quorum_lines(status: &ClusterBody, colours: Colours) -> [Line<'static>; 2] {
     }
     let Some((leader, spare)) = status.leader.zip(health.tolerates_loss_of) else {
         let text = " No leader: the cluster cannot grant ids until one is elected.";
-        // Without a leader, a 0.1.0 node does not report which members are reachable.
+        // The counts would be wrong if it is unknown whether a member is reachable.
         let is_known = (status.members.iter()).all(|member| member.reachable.is_some());
         let counts = if is_known { counts } else { String::new() };
         return [alarm(text.to_owned()), Line::raw(counts)];
