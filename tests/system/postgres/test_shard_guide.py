@@ -122,8 +122,9 @@ class Pages(Case):
             if warning:
                 self.assertIn(warning, printed.screen)
             else:
-                # Both shards start with the same row.
-                self.assertNotRegex(printed.screen, "(?i)warning(?!: the stored ids of photos.id overlap)")
+                # Both shards start with the same row, and native keys have no bands.
+                expected = "the stored ids of photos.id overlap|.* because all keys are native"
+                self.assertNotRegex(printed.screen, f"(?i)warning(?!: ({expected}))")
 
     def sql(self, statement, shards=SHARDS, user="app"):
         """Runs a statement on each shard, and returns the first column of all rows."""

@@ -82,7 +82,8 @@ async fn counter_row_has_one_sequence_per_table_and_key_unless_the_key_has_its_o
             (&update("invoices", "shop_id = 7"), "id 1"),
             (&update("invoices", "shop_id = '007'"), "id 2"),
             (&update("invoices", "version = 7"), "error 1235"),
-            (&update("invoices", "shop = 'older'"), "id 7"),
+            (&update("invoices", "shop = 'older'"), "error 1103"),
+            (&update("refunds", "shop = 'older'"), "id 7"),
             (&update("refunds", "shop = 'acme'"), "error 1146"),
         ],
     )

@@ -38,7 +38,7 @@ const SAME: &[&str] = &[
     "DROP SEQUENCE IF EXISTS missing; DROP SEQUENCE s",
     "SELECT NEXTVAL(s)",
     "CREATE SEQUENCE done; DO SETVAL(done, 500, 0); SELECT NEXTVAL(done)",
-    "INSERT INTO counters (name, id) VALUES ('albums', LAST_INSERT_ID(2)) \
+    "INSERT INTO tallies (name, id) VALUES ('albums', LAST_INSERT_ID(2)) \
      ON DUPLICATE KEY UPDATE id = LAST_INSERT_ID(id + 2); SELECT LAST_INSERT_ID()",
     "SET @saved = @@sql_mode; SET sql_mode = @saved; DROP TABLE IF EXISTS missing",
     "SELEKT 1",
@@ -198,11 +198,12 @@ async fn results_match_mariadb_except_for_the_documented_differences() {
     let (database, server) = tokio::join!(maria_db(directory.path(), "real"), Server::start(&[]));
     let counters = "CREATE TABLE counter (id bigint); INSERT INTO counter VALUES (0);
         CREATE TABLE counters (name varchar(9) UNIQUE, id bigint, version int);
-        INSERT INTO counters VALUES ('photos', 0, 0), ('albums', 0, 1)";
+        INSERT INTO counters VALUES ('photos', 0, 0);
+        CREATE TABLE tallies LIKE counters; INSERT INTO tallies VALUES ('albums', 0, 0)";
     database.recreate("tickets", counters).await;
     server.cli("sequence create counter").await;
     server.cli("sequence create photos").await;
-    server.cli("sequence create counters:albums").await;
+    server.cli("sequence create tallies:albums").await;
     let mut real = Console::open(&[database.socket.display().to_string()]);
     let mut ours = Console::open(&arguments(&server, None));
 
