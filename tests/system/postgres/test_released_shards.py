@@ -469,6 +469,8 @@ class RecordedShards(ReleasedShards):
 
     def replace_node(self, data_dir):
         self.kill_node()
+        if not (self.files / data_dir).exists():
+            self.highwater("init", "--data-dir", data_dir)
         self.start_node(data_dir)
         self.wait_for_node()
 
