@@ -113,6 +113,14 @@ EXCEPTION WHEN OTHERS OR query_canceled THEN
     RAISE;
 END $$;
 
+-- Probes the node at this position with the role and the token that refill the buffers. Shards have this
+-- function in their records, and it runs with its owner's privileges, so `check` must compare it.
+CREATE OR REPLACE FUNCTION highwater.probe_node(node integer, sequence_names text[], permit highwater.permit) RETURNS text
+LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN highwater.probe(coalesce((highwater.node_addresses())[node + 1], 'highwater'), sequence_names);
+END $$;
+
 -- A role that monitors the server or reads all data may also test the link, although it may not lease.
 -- A domain cannot be replaced, so this block replaces the constraints of both.
 DO $$
@@ -132,7 +140,7 @@ BEGIN
         OR pg_has_role('pg_monitor', 'USAGE') OR pg_has_role('pg_read_all_data', 'USAGE'));
 END $$;
 
--- Probes the node at this position with the role and the token that refill the buffers.
+-- Probes a node as probe_node does, but also for a role that may not lease.
 CREATE OR REPLACE FUNCTION highwater.inspect_node(node integer, sequence_names text[], permit highwater.inspector) RETURNS text
 LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path FROM CURRENT AS $$
 BEGIN
