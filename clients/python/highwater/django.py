@@ -235,7 +235,7 @@ class IdField(_BigIntegerField):
     def _read_highest(self, instance: models.Model) -> object:
         """Returns the highest stored id in the instance's database, or None if there is none or it cannot be read."""
         try:
-            # `bulk_create` does not pass its database to a field, so the router's choice stands in for it.
+            # `bulk_create` does not pass its database to a field, so the check reads the one that the router chooses.
             alias = vars(instance._state).get(_DATABASE) or router.db_for_write(self.model, instance=instance)
             with _savepoint(connections[alias]):
                 return models.QuerySet(self.model, using=alias).aggregate(highest=models.Max(self.name))["highest"]
