@@ -457,7 +457,8 @@ class Run:
         node = Member(self.case, 1, self.case.directory())
         options = ["--data-dir", node.data, "--listen", node.api, "--peer-listen", node.peer]
         advance = {None: ["--advance-suggested"], 0: ["--no-advance"]}.get(advance_by, ["--advance-by", advance_by])
-        cli("restore", self.directory / "backup", *options, *advance, "--old-cluster-is-stopped")
+        # The backup also has the small sequences of other scenarios, whose estimates are low.
+        cli("restore", self.directory / "backup", *options, *advance, "--old-cluster-is-stopped", "--yes")
         node.start(*options[2:], *self.cluster.arguments)
         node.wait_until_ready()
         return node
