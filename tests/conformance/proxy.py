@@ -19,7 +19,7 @@ PREFIX = "/proxied"
 REQUEST_FAULTS = ("hang", "drop_request", "proxy_error")
 REPLY_FAULTS = ("drop_reply", "hold_reply", "kill_leader")
 # These hold the first reply back until a later request has reached a certain point.
-RACES = ("only_first_replies", "first_replies_last")
+RACES = ("only_first_replies", "first_replies_last", "later_requests_are_new")
 # The first byte that a TLS client sends.
 TLS_HANDSHAKE = b"\x16"
 
@@ -305,6 +305,8 @@ class Handler(BaseHTTPRequestHandler):
             race.first_may_reply.set()
             race.healed.wait()
             raise ConnectionAbortedError
+        if race and not is_first and race.kind == "later_requests_are_new":
+            del self.headers["Idempotency-Key"]
         if fault := network.fire(REQUEST_FAULTS, proxy, route):
             if fault.kind == "proxy_error":
                 header = ("Location", fault.location) if fault.location else ("Retry-After", str(fault.retry_after))
