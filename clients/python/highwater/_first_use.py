@@ -15,6 +15,7 @@ from ._base_sequence import BaseSequence
 
 # The most that the check delays an insert during an outage, in seconds.
 _SHOW_TIMEOUT = 1.0
+_BIGINT_MAX = 2**63 - 1
 # The handles that have returned an id, so their sequences are in use.
 _used: WeakSet[BaseSequence] = WeakSet()
 
@@ -23,26 +24,28 @@ def take_id(
     handle: BaseSequence,
     take: Callable[[], int],
     show: Callable[[Any, float], SequenceInfo],
-    read_highest: Callable[[], tuple[str, object]],
+    read_highest: Callable[[int], tuple[str, object]],
 ) -> int:
     """Returns the result of `take`, unless that would start the sequence at or below a stored id.
 
     `show` reads the sequence with a client and a deadline. `read_highest` returns the name of the table and its highest
-    id, or None if that is unknown.
+    id up to a limit, or None if that is unknown.
     """
     if handle in _used:
         return take()
-    first = _first_id(handle, show)
-    if first is not None:
-        _reject_below_stored(handle.name, first, *read_highest())
+    info = _unused_counter(handle, show)
+    if info is not None and info["next"] is not None:
+        # The sequence cannot reach higher ids, such as those in the bands of a MySQL migration.
+        limit = min(info["max_value"], _BIGINT_MAX)
+        _reject_below_stored(handle.name, info["next"], *read_highest(limit))
     value = take()
     # A failure leaves the check in force, because the operator may yet create the sequence.
     _used.add(handle)
     return value
 
 
-def _first_id(handle: BaseSequence, show: Callable[[Any, float], SequenceInfo]) -> int | None:
-    """Returns the id with which a counter would start, or None if it is not known to be unused."""
+def _unused_counter(handle: BaseSequence, show: Callable[[Any, float], SequenceInfo]) -> SequenceInfo | None:
+    """Returns the state of the sequence, or None if it is not known to be an unused counter."""
     client: Any = handle._client
     # Each test run has a new fake, and its fixtures may have any ids.
     if client._is_fake:
@@ -54,7 +57,7 @@ def _first_id(handle: BaseSequence, show: Callable[[Any, float], SequenceInfo]) 
     # The clock chooses the first id of a time-based sequence.
     if "time" in info:
         return None
-    return info["next"] if info["high"] is None else None
+    return info if info["high"] is None else None
 
 
 def _reject_below_stored(name: str, first: int, table: str, highest: object) -> None:

@@ -227,18 +227,19 @@ class IdField(_BigIntegerField):
             handle,
             handle.next_id,
             show=lambda client, deadline: client.show(self.sequence, deadline),
-            read_highest=lambda: (self.model._meta.db_table, self._read_highest(instance)),
+            read_highest=lambda limit: (self.model._meta.db_table, self._read_highest(instance, limit)),
         )
         setattr(instance._state, self._marker, value)
         return value
 
-    def _read_highest(self, instance: models.Model) -> object:
-        """Returns the highest stored id in the instance's database, or None if there is none or it cannot be read."""
+    def _read_highest(self, instance: models.Model, limit: int) -> object:
+        """Returns the highest id up to `limit` in the instance's database, or None if that is unknown."""
         try:
             # `bulk_create` does not pass its database to a field, so the check reads the one that the router chooses.
             alias = vars(instance._state).get(_DATABASE) or router.db_for_write(self.model, instance=instance)
             with _savepoint(connections[alias]):
-                return models.QuerySet(self.model, using=alias).aggregate(highest=models.Max(self.name))["highest"]
+                rows: models.QuerySet[Any] = models.QuerySet(self.model, using=alias)
+                return rows.filter(**{f"{self.name}__lte": limit}).aggregate(highest=models.Max(self.name))["highest"]
         except Exception:
             # The role may insert but not read. A router or a test case may also reject a database with any error.
             return None

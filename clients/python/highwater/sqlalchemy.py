@@ -55,7 +55,7 @@ def id_default(sequence: _Sequence | Callable[[], _Sequence]) -> Callable[[Defau
             handle,
             lambda: _next_id(context, handle),
             show=lambda client, deadline: _show(context, client, handle.name, deadline),
-            read_highest=lambda: _read_highest(context),
+            read_highest=lambda limit: _read_highest(context, limit),
         )
 
     _defaults.add(next_id)
@@ -83,14 +83,14 @@ def _call(context: Any, method: Callable[..., Any], *arguments: object) -> Any:
     return await_only(method(*arguments) if iscoroutinefunction(method) else asyncio.to_thread(method, *arguments))
 
 
-def _read_highest(context: Any) -> tuple[str, object]:
-    """Returns the name of the current column's table, and its highest id, or None if that cannot be read."""
+def _read_highest(context: Any, limit: int) -> tuple[str, object]:
+    """Returns the name of the current column's table, and its highest id up to `limit`, or None if that is unknown."""
     column = _current_column(context)
     if column is None:
         return "", None
     connection = context.root_connection
-    # The column's own type may convert its values.
-    query = sa.select(sa.func.max(column, type_=sa.BigInteger))
+    # The column's own type may convert its values, and may be too narrow for a parameter with the limit.
+    query = sa.select(sa.func.max(column, type_=sa.BigInteger)).where(column <= sa.literal_column(str(int(limit))))
     options = {"schema_translate_map": context.execution_options.get("schema_translate_map")}
     needs_savepoint = context.dialect.name == "postgresql" and not _autocommits(connection.connection.dbapi_connection)
     try:

@@ -78,6 +78,10 @@ class Cases:
         self.create("--start", STORED + 1)
         self.assertEqual(self.insert(), STORED + 1)
 
+    def test_ids_above_the_maximum_do_not_count(self):
+        self.create("--max-value", STORED - 1)
+        self.assertEqual(self.insert(), 1)
+
     def test_used_sequence_may_stay_below_imported_rows(self):
         self.create()
         self.node.cli("next", self.name)
