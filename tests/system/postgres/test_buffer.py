@@ -212,12 +212,14 @@ class Buffers(ConvertedShard):
     def test_range_from_a_cluster_that_lost_grants_is_rejected(self):
         self.create("--start", 1_000_000)
         self.take()
+        # The buffer stays stopped until the recovery, and other tests convert this shard.
+        self.addCleanup(self.cluster.convert, self.shard.address(), "--margin", "0")
         regressed = ListeningCluster(self, size=1)
         regressed.cli("sequence", "create", self.name)
         self.use_token(regressed.token("shards"))
         self.use_ports(regressed.ports)
 
-        with self.assertRaisesRegex(errors.ObjectNotInPrerequisiteState, "lost grants"):
+        with self.assertRaisesRegex(errors.ObjectNotInPrerequisiteState, "granted ids again"):
             self.take(2_000)
 
     def test_snapshot_from_before_the_conversion_can_refill(self):

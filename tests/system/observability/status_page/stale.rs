@@ -8,10 +8,11 @@ use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, program, start_clus
 use crate::support::node::wait_until;
 
 /// Records every state of the badge and the notice in `shown`, and counts the status requests that
-/// have ended in `requests`.
+/// have ended in `requests`. It omits the date, which the badge gains at midnight.
 async fn record_changes(page: &mut Page) {
     let script = "{ shown = new Set(); requests = 0; const real = fetch; \
-        const record = () => shown.add([health, trouble].map(it => it.hidden ? '' : it.textContent).join('|')); \
+        const record = () => shown.add([health, trouble].map(it => it.hidden ? '' : it.textContent).join('|') \
+            .replace(/since [^|]*, /, 'since ')); \
         record(); \
         new MutationObserver(record).observe(document.body, { subtree: true, childList: true, attributes: true }); \
         fetch = (url, options) => real(url, options).finally(() => requests += url.endsWith('/v1/cluster')); }";
@@ -41,9 +42,10 @@ async fn page_stays_stale_while_all_nodes_are_down() {
     let badge = wait_until_stale(&mut page).await;
     record_changes(&mut page).await;
     wait_for_requests(&mut page, 8).await;
-    let only = format!("{badge}|Node 1 is not responding.");
+    let (_, time) = badge.rsplit_once(' ').unwrap();
+    let only = format!("Stale since {time}|Node 1 is not responding.");
     assert_eq!(page.run("[...shown]").await, json!([only]));
-    assert_eq!(wait_until_stale(&mut page).await, badge);
+    assert!(wait_until_stale(&mut page).await.ends_with(time));
 
     cluster.start(&[1]).unwrap();
     page.wait_for("#health", |text| text == "Quorum lost").await;
