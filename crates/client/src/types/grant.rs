@@ -16,7 +16,7 @@ pub struct Grant {
 pub struct Created {
     /// Whether this call certainly created the sequence, which is true for at most one caller. It
     /// is false in a dry run, and if the response to the attempt that created it was lost.
-    /// [`Changes::create`](crate::Changes::create) reports a missing response separately.
+    /// [`crate::Changes::create_sequence`] reports a missing response separately.
     pub fresh: bool,
     /// The sequence's current settings and state.
     pub sequence: SequenceBody,
