@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuery};
 use highwater_common::sequence::{RangeCount, RangeError, SequenceName};
+use highwater_common::shell::quote;
 use highwater_common::wire::ProblemCode;
 
 use super::error::{CliError, Exit};
-use super::output::{Output, note_retry, quote};
+use super::output::{Output, note_retry};
 use super::pin::ClusterPin;
 use super::settings::closest;
 

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::ColorChoice;
 use highwater_client::ChangeStatus;
 use highwater_client::Setback;
-pub(super) use highwater_common::shell::quote;
 use highwater_server::telemetry::stderr;
 use serde::Serialize;
 use serde_json::json;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use highwater_common::sequence::SequenceName;
+use highwater_common::shell::quote;
 use highwater_harness::{
     ChaosInjection, ChaosPlan, ChaosSummary, ClusterSize, HarnessError, Kind, Need, Protocol,
     RunPaths, RunResult, Schedule, SkippedKind, TargetPlan, run_chaos, run_target,
@@ -14,7 +15,7 @@ use highwater_harness::{
 use super::demo::{parse_size, report_result};
 use crate::cli::args::{ClientSecurityArgs, parse_duration};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::{Output, Table, quote};
+use crate::cli::output::{Output, Table};
 use crate::cli::pin::ClusterPin;
 
 const EXAMPLES: &str = "\

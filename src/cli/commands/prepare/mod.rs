@@ -16,11 +16,12 @@ use std::path::{Path, PathBuf};
 
 use highwater_common::platform::sync_parent;
 use highwater_common::secrets::TokenSecret;
+use highwater_common::shell::quote;
 use serde_json::json;
 
 use super::cert;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::{Output, quote};
+use crate::cli::output::Output;
 use crate::cli::settings::TOML_BYTES_MAX;
 use crate::cli::{atomic_file, input};
 use host::Host;

@@ -1,6 +1,7 @@
 //! The output of a completed restore.
 
 use highwater_common::sequence::SequenceName;
+use highwater_common::shell::quote;
 use highwater_common::wire::Number;
 use highwater_server::offline::{RaisePolicy, RestoreSummary, was_reset};
 use highwater_server::table::Sequence;
@@ -9,7 +10,7 @@ use serde::Serialize;
 use super::source::Backups;
 use super::warnings::Warnings;
 use super::{Args, SHOWN_MAX, Sources};
-use crate::cli::output::{Table, or_dash, quote};
+use crate::cli::output::{Table, or_dash};
 
 /// The result of a restore.
 #[derive(Debug, Serialize)]

@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
 
 use highwater_common::clock::unix_ms;
+use highwater_common::shell::quote;
 use highwater_server::offline::{AdvanceEstimator, Backup, BackupError};
 use highwater_server::table::MergeConflicts;
 use serde::Serialize;
@@ -16,7 +17,7 @@ use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::humanize::precise_duration;
 use crate::cli::input::display_name;
-use crate::cli::output::{Table, or_dash, quote};
+use crate::cli::output::{Table, or_dash};
 
 /// Maximum size of one backup, or of an archive without its grant logs. A backup of 1,000,000
 /// sequences with the longest names is less than half as large.
