@@ -1,4 +1,4 @@
-//! Tests of a token that a node does not have, while the node cannot tell whether the cluster has it.
+//! Tests of an unknown token at a node that has no leader, and so cannot verify it.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

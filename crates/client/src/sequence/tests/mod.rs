@@ -199,7 +199,7 @@ async fn rejection_is_reported_and_next_call_retries() {
     assert_eq!(take_ids(&albums, 2).await, [1, 2]);
 }
 
-/// Makes the client believe that it has received the ids up to `highest`, as before a rollback.
+/// Records the ids up to `highest` as received, as before a rollback.
 async fn pretend_rollback(client: &Client, highest: u32) {
     let (_, elsewhere) = cluster(CreateBody::default(), TEST_TIMEOUT).await;
     let name = "photos".parse().unwrap();

@@ -225,7 +225,8 @@ impl Cluster {
 
 #[test]
 fn provisional_grant_is_rejected_after_a_purge_of_its_sequence() {
-    let (mut cluster, row) = (Cluster::default(), spellings(&["t:7", "t:7", "t"]));
+    let mut cluster = Cluster::default();
+    let row = spellings(&["t:7", "t:7", "t"]);
     cluster.create(name("t"));
     let (choice, _) = row.choose(&cluster.table, |_| false);
     cluster.create(name("t:7"));
@@ -239,7 +240,8 @@ fn provisional_grant_is_rejected_after_a_purge_of_its_sequence() {
 
 #[test]
 fn fallback_that_a_stale_table_chose_is_rejected_once_another_row_has_a_sequence() {
-    let (mut cluster, row) = (Cluster::default(), spellings(&["t:7", "t:7", "t"]));
+    let mut cluster = Cluster::default();
+    let row = spellings(&["t:7", "t:7", "t"]);
     cluster.grant(name("t"), Some(Settings::default()));
     let (choice, conflict) = row.choose(&cluster.table, |_| false);
     assert_eq!(conflict, None);
@@ -258,7 +260,8 @@ fn fallback_that_a_stale_table_chose_is_rejected_once_another_row_has_a_sequence
 
 #[test]
 fn floor_of_a_lost_sequence_applies_to_the_other_names_of_its_row() {
-    let (mut cluster, row) = (Cluster::default(), spellings(&["t:k1", "t:k1", "k1"]));
+    let mut cluster = Cluster::default();
+    let row = spellings(&["t:k1", "t:k1", "k1"]);
     cluster.grant(name("K1"), Some(Settings::default()));
 
     cluster.restore(0);
