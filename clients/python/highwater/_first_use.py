@@ -37,7 +37,11 @@ def take_id(
     if info is not None and info["next"] is not None:
         # The sequence cannot reach higher ids, such as those in the bands of a MySQL migration.
         limit = min(info["max_value"], _BIGINT_MAX)
-        _reject_below_stored(handle.name, info["next"], *read_highest(limit))
+        table, highest = read_highest(limit)
+        is_below = isinstance(highest, (int, Decimal)) and highest >= info["next"]
+        # Another worker may have stored the sequence's first ids since the first read.
+        if is_below and show(handle._client, handle._client.deadline)["high"] is None:
+            raise _below_stored(handle.name, info["next"], table, highest)
     value = take()
     # A failure leaves the check in force, because the operator may yet create the sequence.
     _used.add(handle)
@@ -60,10 +64,9 @@ def _unused_counter(handle: BaseSequence, show: Callable[[Any, float], SequenceI
     return info if info["high"] is None else None
 
 
-def _reject_below_stored(name: str, first: int, table: str, highest: object) -> None:
-    if isinstance(highest, (int, Decimal)) and highest >= first:
-        raise HighwaterError(
-            f"sequence {name} would start at {first}, but {table} has ids up to {highest}: run "
-            f"`highwater sequence advance {name} ID --yes` with the highest id of all databases, or with {first} "
-            "if the sequence must stay below imported rows"
-        )
+def _below_stored(name: str, first: int, table: str, highest: object) -> HighwaterError:
+    return HighwaterError(
+        f"sequence {name} would start at {first}, but {table} has ids up to {highest}: run "
+        f"`highwater sequence advance {name} ID --yes` with the highest id of all databases, or with {first} "
+        "if the sequence must stay below imported rows"
+    )

@@ -101,6 +101,20 @@ class Cases:
         self.ids.create_sequence(self.name)
         self.assertEqual(self.insert(), 1)
 
+    def test_first_row_of_another_worker_during_the_check_does_not_count(self):
+        self.sql(f"DELETE FROM {self.name}")
+        self.create()
+        read_sequence = highwater._first_use._unused_counter
+
+        def race(*arguments):
+            info = read_sequence(*arguments)
+            if info:
+                self.sql(f"INSERT INTO {self.name} VALUES ({int(self.node.cli('next', self.name))})")
+            return info
+
+        with mock.patch("highwater._first_use._unused_counter", race):
+            self.assertEqual(self.insert(), 2)
+
     def test_unused_sequence_is_rejected_until_the_suggested_advance(self):
         self.create("--start", STORED)
 
