@@ -4,7 +4,6 @@
 //! The rules are those of "Check" in docs/reference/shards.md.
 
 use highwater_client::Client;
-use highwater_common::shell;
 use highwater_common::wire::ProblemCode;
 
 use crate::import::existing;
@@ -147,7 +146,7 @@ impl<'a> Comparison<'a> {
         if !wanted.selection.includes(key) {
             return;
         }
-        let mut local = match &key.source {
+        let (sequence, mut local) = match &key.source {
             Source::Marked(sequence) => {
                 if let Some(original) = survey.records.before_cap(sequence) {
                     let what = format!(
@@ -172,27 +171,32 @@ impl<'a> Comparison<'a> {
                 return;
             }
             Source::Unsupported(sequence) => {
-                Finding::new(format!("{key} counts locally"), sequence.mark_hint())
+                let what = format!("{key} counts locally");
+                (sequence, Finding::new(what, sequence.mark_hint()))
             }
-            Source::Named(sequence) => Finding::new(
-                format!(
-                    "the sequence {} counts locally, and is not the default of a key",
-                    sequence.relation
-                ),
-                format!(
+            Source::Named(sequence) => {
+                let relation = &sequence.relation;
+                let what = format!(
+                    "the sequence {relation} counts locally, and is not the default of a key"
+                );
+                let hint = format!(
                     "if nothing calls it, drop it; if its values are keys, run `highwater postgres convert \
                      --native` with --table {}; {}",
-                    shell::quote(&sequence.relation),
+                    sequence.argument(),
                     sequence.mark_hint()
-                ),
-            ).caused_by("named sequence", &sequence.relation),
-            Source::LateBound(sequence) => Finding::new(
-                format!("{key} counts locally, through a default that `convert` cannot switch"),
-                format!(
+                );
+                let finding = Finding::new(what, hint).caused_by("named sequence", relation);
+                (sequence, finding)
+            }
+            Source::LateBound(sequence) => {
+                let what =
+                    format!("{key} counts locally, through a default that `convert` cannot switch");
+                let hint = format!(
                     "run {}; and then `highwater postgres convert`, or mark it as in docs/reference/shards.md#keys",
                     key.bind_statement(sequence)
-                ),
-            ),
+                );
+                (sequence, Finding::new(what, hint))
+            }
             // The comparison of its shared sequence covers a key with one. No local sequence supplies the others.
             Source::Highwater { .. }
             | Source::Lost { .. }
@@ -205,7 +209,7 @@ impl<'a> Comparison<'a> {
         };
         local.hint = format!(
             "to ignore it, add --skip {}; {}",
-            key.argument(),
+            sequence.argument(),
             local.hint
         );
         self.local_keys

@@ -12,7 +12,7 @@ use crate::postgres::decide::recovery;
 use crate::postgres::decide::rules::CONVERT_HINT;
 use crate::postgres::error::{Finding, Risk};
 use crate::postgres::plan::comparison::Comparison;
-use crate::postgres::state::keys::Key;
+use crate::postgres::state::keys::{Key, LocalSequence};
 use crate::postgres::state::survey::Survey;
 
 /// The findings about the keys, shards and ids that a run leaves out.
@@ -99,7 +99,7 @@ impl Gaps {
             return;
         }
         match new_keys.first() {
-            Some(key) => self.obstacles.extend(with_harm(&format!(
+            Some((key, _)) => self.obstacles.extend(with_harm(&format!(
                 "{key} would keep counting locally there"
             ))),
             None => self.warnings.extend(missing),
@@ -130,21 +130,26 @@ fn recovered<'a, 'b>(
     (comparison.sequences.iter()).filter(|it| it.decision.lost_grants.is_some())
 }
 
-/// Returns the selected keys that count locally on every listed shard that has them.
-fn new_keys<'a>(comparison: &Comparison<'a>, surveys: &[Survey]) -> Vec<&'a Key> {
+/// Returns the selected keys that count locally on every listed shard that has them, with their
+/// sequences.
+fn new_keys<'a>(
+    comparison: &Comparison<'a>,
+    surveys: &[Survey],
+) -> Vec<(&'a Key, &'a LocalSequence)> {
     let shared = surveys.iter().flat_map(Survey::shared_keys);
     let shared: BTreeSet<_> = shared.map(|(key, _)| key.path()).collect();
     let locals = comparison.sequences.iter().flat_map(|it| it.group.locals());
-    let keys = locals.flat_map(|(_, local)| local.keys.iter().copied());
-    keys.filter(|key| !shared.contains(&key.path())).collect()
+    let keys = locals.flat_map(|(_, local)| local.keys.iter().map(|key| (*key, local.sequence)));
+    keys.filter(|(key, _)| !shared.contains(&key.path()))
+        .collect()
 }
 
-fn skip_hint(key: &Key) -> Finding {
+fn skip_hint((key, sequence): (&Key, &LocalSequence)) -> Finding {
     Finding::new(
         format!("{key} is not converted, and a shard that is not listed may have higher ids"),
         format!(
             "add --skip {}, because a conversion needs all shards",
-            key.argument()
+            sequence.argument()
         ),
     )
 }

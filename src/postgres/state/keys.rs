@@ -117,6 +117,12 @@ pub(crate) struct LocalSequence {
 }
 
 impl LocalSequence {
+    /// Returns the argument of `--table` or `--skip` that selects the sequence, quoted for a shell.
+    /// The name of its table would also select the table's other keys.
+    pub(crate) fn argument(&self) -> String {
+        shell::quote(&self.relation)
+    }
+
     /// Returns the advice for a key that should keep this sequence.
     pub(crate) fn mark_hint(&self) -> String {
         let relation = &self.relation;
@@ -171,21 +177,6 @@ impl Key {
             "ALTER TABLE {} ALTER {column} SET DEFAULT nextval('{name}')",
             self.relation
         )
-    }
-
-    /// Returns the argument of `--table` or `--skip` that selects the key, quoted for a shell.
-    pub(crate) fn argument(&self) -> String {
-        // SQL's quotes keep a name from looking like an option or a wildcard.
-        let part = |name: &str| {
-            if name
-                .chars()
-                .all(|it| it.is_ascii_alphanumeric() || it == '_')
-            {
-                return name.to_owned();
-            }
-            identifier(name)
-        };
-        shell::quote(&format!("{}.{}", part(&self.schema), part(&self.table)))
     }
 
     /// Returns whether the key stands for a sequence that belongs to no column.

@@ -118,6 +118,18 @@ class LocalSequences(Shards):
             self.check(*shards)
             self.assert_shared(*(shard.value("SELECT nextval('photos_item_seq')") for shard in shards))
 
+    def test_hinted_skip_leaves_the_other_keys_of_the_table_selected(self):
+        table = "CREATE TABLE photos_new (id bigserial PRIMARY KEY, slot int DEFAULT nextval('slots'))"
+        for setting in "--native", "--reserve=15m":
+            shards = self.converted(f"CREATE SEQUENCE slots MAXVALUE 100 CYCLE; {table}", setting)
+
+            (obstacle,) = self.obstacles(*shards)
+            skip = hinted_option(obstacle["hint"], "--skip")
+            self.convert(*shards, *skip)
+
+            self.check(*shards, *skip)
+            self.assert_shared(*(shard.insert("photos_new") for shard in shards))
+
     def test_first_conversion_needs_each_local_sequence_skipped_or_settled_by_the_hinted_statement(self):
         for schema in LOCAL_SEQUENCES:
             with self.subTest(schema):

@@ -361,8 +361,8 @@ class Claims(Native):
 
         output = self.cluster.postgres("convert", shards[1], "--renew", "--yes", code=CONFLICT)
 
-        self.assertIn("add --skip public.albums", output)
-        self.convert(shards[1], "--renew", "--skip", "public.albums")
+        self.assertIn("add --skip public.albums_id_seq,", output)
+        self.convert(shards[1], "--renew", "--skip", "public.albums_id_seq")
         self.assertEqual(len(self.convert(*shards, "--renew")["sequences"]), 2)
 
     def test_single_staging_copy_gets_the_whole_key_once_its_bounds_are_removed(self):
