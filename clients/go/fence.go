@@ -143,7 +143,7 @@ func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
 	return f.admit(grant, highestWhenSent, false)
 }
 
-// acceptReplay is like accept for a replay of the user's key, which may be older than other grants.
+// acceptReplay is like accept for the replay of an earlier call, which may be older than other grants.
 // It need only exceed the floor, and never fences the sequence.
 func (f *fence) acceptReplay(grant Grant) *Error { return f.admit(grant, mark{}, true) }
 

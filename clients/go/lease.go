@@ -71,6 +71,10 @@ func (c *Client) requestGrant(ctx context.Context, name string, count uint64, ru
 	rules.path = sequencePath(name) + "/leases"
 	rules.sequence = name
 	rules.body = fmt.Appendf(nil, `{"count":%d}`, count)
+	hasUnknownAttempt := false
+	if hasOwnKey {
+		rules.onUnknown = func() { hasUnknownAttempt = true }
+	}
 	received, err := c.caller.call(ctx, rules)
 	if err != nil {
 		// A cluster never forgets a sequence. The node's hint to create it would repeat a counter's ids.
@@ -88,10 +92,14 @@ func (c *Client) requestGrant(ctx context.Context, name string, count uint64, ru
 	if cluster, _ := c.fence.snapshot(name); cluster != "" && cluster != grant.Cluster {
 		c.caller.topology.repeatCheck()
 	}
-	if hasOwnKey && received.header.Get("Idempotency-Replayed") != "" {
-		err = c.fence.acceptReplay(grant)
-	} else {
+	switch isReplay := hasOwnKey && received.header.Get("Idempotency-Replayed") != ""; {
+	case !isReplay:
 		err = c.fence.accept(grant, past.highest)
+	case hasUnknownAttempt:
+		// The range may be old, or this call may have raised the mark.
+		err = c.fence.accept(grant, mark{})
+	default:
+		err = c.fence.acceptReplay(grant)
 	}
 	if err != nil {
 		return Grant{}, err

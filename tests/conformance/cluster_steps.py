@@ -96,6 +96,8 @@ class ClusterSteps:
         assert grantors == {cluster}, f"expected ids of the {cluster} cluster, got ids of {sorted(grantors)}"
 
     def do_follows(self, reconnects: bool = True) -> None:
+        network = self.run.network
+        hedges = network.hedged["true"]
         give_up = time.monotonic() + PATIENCE
         while True:
             if reconnects:
@@ -103,7 +105,13 @@ class ClusterSteps:
             if self.lease([]) == "other":
                 break
             assert time.monotonic() < give_up, "the client still uses the original cluster"
+            # On a busy machine, a hedge can move the client to a learned member, where it may stay. Failed leases then
+            # lead it back, while the members still report a quorum.
+            if network.hedged["true"] > hedges and not network.fault:
+                self.run.do_fault("drop_request")
             time.sleep(0.1)
+        if network.fault:
+            network.heal()
         self.do_granted_by("other")
 
     def has_met_other(self) -> bool:
@@ -124,6 +132,10 @@ class ClusterSteps:
     def do_tries_and_returns(self) -> None:
         wait_until(self.lease_reaches_other)
         wait_until(lambda: not self.lease_reaches_other())
+
+    def do_sent_once(self) -> None:
+        leases = len(self.addresses.foreign.lone)
+        assert leases <= 1, f"the other cluster has received {leases} leases other than hedges"
 
     def do_changed_nothing(self) -> None:
         served = self.addresses.foreign.served_routes

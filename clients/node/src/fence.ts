@@ -97,8 +97,7 @@ export class Fence {
 
   /**
    * Records the grant, or throws `Fenced`. `highestWhenSent` is the highest id known when the lease was sent, because
-   * responses to concurrent leases may arrive in any order. A replay of the caller's key may be older than other
-   * grants, so it need only exceed the floor, and never fences the sequence.
+   * responses to concurrent leases may arrive in any order. The replay of an earlier call never fences the sequence.
    */
   accept(grant: Grant, highestWhenSent: bigint | undefined, isReplay: boolean): void {
     const { sequence, cluster, epoch, first, last, cached } = grant;
@@ -110,7 +109,7 @@ export class Fence {
     const history = this.#sequences.get(sequence) ?? { cluster, cached, highest: NO_ID, floor: NO_ID };
     // A restore drops all idempotency keys, so even a replay must be above every id of the old cluster.
     const floor = history.cluster === cluster ? history.floor : history.highest;
-    const required = isReplay ? floor : max(floor, highestWhenSent ?? NO_ID);
+    const required = max(floor, highestWhenSent ?? NO_ID);
     if (first <= required) {
       const cause = "the cluster was rolled back, or restored with too small an advance";
       const problem = `${rejected}: ${required} was already granted, so ${cause}`;

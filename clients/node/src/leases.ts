@@ -109,8 +109,13 @@ export class Leases {
     if (repeat) throw repeat;
     const history = this.#fence.history(name);
     const keys = this.#keys;
+    let hasUnknownAttempt = false;
     const call = {
       ...controls,
+      onUnknown: () => {
+        hasUnknownAttempt = true;
+        controls.onUnknown?.();
+      },
       method: "POST" as const,
       path: `${sequencePath(name)}/leases`,
       body: { count },
@@ -128,8 +133,10 @@ export class Leases {
     });
     // A grant from a restored or foreign cluster means that some nodes must be excluded.
     if (grant.cluster !== (this.#fence.cluster ?? grant.cluster)) this.#topology.repeatCheck();
+    // A replay of the caller's key may be older than other grants, or come from another attempt of this call.
+    const mayBeOld = key !== undefined && isReplay;
     try {
-      this.#fence.accept(grant, history?.highest, key !== undefined && isReplay);
+      this.#fence.accept(grant, mayBeOld ? undefined : history?.highest, mayBeOld && !hasUnknownAttempt);
     } catch (error) {
       if (this.repeat(name)) this.#dropBuffer(name);
       throw error;

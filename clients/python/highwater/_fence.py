@@ -126,7 +126,7 @@ class Fence:
     def admit(self, grant: Grant, highest_when_sent: int | None, *, is_replay: bool) -> None:
         """Records the grant, or raises `Fenced`. It must exceed `highest_when_sent` and the sequence's floor.
 
-        A replay of the caller's key may be older than other grants. It need only exceed the floor, and never fences.
+        The replay of an earlier call never fences the sequence.
         """
         rejected = f"{grant.first} to {grant.last} of {grant.sequence} must not be used"
         with self.lock:
@@ -136,7 +136,7 @@ class Fence:
                 raise Fenced(f"{rejected}: {reason}; {FENCED_HINT}")
             history = self._histories.get(grant.sequence) or _History(grant)
             required = history.floor_in(grant.epoch)
-            if highest_when_sent is not None and not is_replay:
+            if highest_when_sent is not None:
                 required = max(required, highest_when_sent)
             if grant.first <= required:
                 cause = "a restore advanced the sequence too little, or the nodes' disks were rolled back"

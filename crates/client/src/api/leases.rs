@@ -14,6 +14,7 @@ use reqwest::Method;
 
 use crate::attempt::last_error::LastErrorResponse;
 use crate::attempt::request::{Effect, Request};
+use crate::attempt::response::ChangeStatus;
 use crate::client::Client;
 use crate::cluster::fence::Expected;
 use crate::types::error::{ClientError, FenceReason};
@@ -168,10 +169,13 @@ impl Client {
         })?;
         let node = response.node_id();
         let is_replay = has_callers_key && response.is_replay();
-        let expected = if is_replay {
-            Expected::Replay
-        } else {
+        let expected = if !is_replay {
             Expected::Above(previous_highest)
+        } else if response.change() == ChangeStatus::Uncertain {
+            // The range may be old, or this call may have raised the mark.
+            Expected::Above(None)
+        } else {
+            Expected::Replay
         };
         let grant =
             response.parse_body(|body| Grant::from_response(body, node, sequence, count))?;

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use highwater_common::connection::ConnectionFailure;
 use highwater_common::wire::{CLUSTER_HEADER, HEDGED_HEADER, KEY_HEADER, OPTIONAL_HEADER};
-use hyper_util::client::legacy::connect::CaptureConnection;
+use http::Extensions;
+use hyper_util::client::legacy::connect::{CaptureConnection, HttpInfo};
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use tokio::time::{Instant, timeout_at};
 
@@ -49,6 +50,17 @@ pub(crate) struct Attempt<'a> {
 pub(crate) struct Reply {
     pub(crate) outcome: AttemptOutcome,
     pub(crate) source: Source,
+    connection: Option<CaptureConnection>,
+}
+
+impl Reply {
+    /// Returns the address to which the attempt has connected.
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        let mut extras = Extensions::new();
+        let connected = self.connection.as_ref()?.connection_metadata();
+        connected.as_ref()?.get_extras(&mut extras);
+        extras.get().map(HttpInfo::remote_addr)
+    }
 }
 
 impl Client {
@@ -61,15 +73,19 @@ impl Client {
             resolver.expire(host);
         }
         let replacements = resolver.replacements();
-        let mut outcome = match self.state().connections() {
+        let (mut outcome, connection) = match self.state().connections() {
             Ok(connections) => self.exchange(&connections, attempt).await,
-            Err(error) => AttemptOutcome::not_connected(error.to_string()),
+            Err(error) => (AttemptOutcome::not_connected(error.to_string()), None),
         };
         let source = resolver.source(host, replacements);
         if source == Source::LastAddress {
             outcome = self.classify_at_last_address(attempt, outcome);
         }
-        Reply { outcome, source }
+        Reply {
+            outcome,
+            source,
+            connection,
+        }
     }
 
     /// Sends the attempt to one address of its node, over a connection of its own.
@@ -79,7 +95,7 @@ impl Client {
         attempt: &Attempt<'_>,
     ) -> AttemptOutcome {
         match Connections::to_address(address, self.deadline, &self.shared().security) {
-            Ok(connections) => self.exchange(&connections, attempt).await,
+            Ok(connections) => self.exchange(&connections, attempt).await.0,
             Err(error) => AttemptOutcome::not_connected(error.to_string()),
         }
     }
@@ -118,8 +134,12 @@ impl Client {
         AttemptOutcome::not_connected(not_at_last_address(detail))
     }
 
-    /// Sends the attempt once, over one of these connections.
-    async fn exchange(&self, connections: &Connections, attempt: &Attempt<'_>) -> AttemptOutcome {
+    /// Sends the attempt once, over one of these connections. Also returns that connection.
+    async fn exchange(
+        &self,
+        connections: &Connections,
+        attempt: &Attempt<'_>,
+    ) -> (AttemptOutcome, Option<CaptureConnection>) {
         let &Attempt { request, node, .. } = attempt;
         let left = attempt.deadline.saturating_duration_since(Instant::now());
         let margin = MARGIN_MAX.min(left / 5);
@@ -163,7 +183,8 @@ impl Client {
         };
         // Dropping an unfinished exchange closes its connection.
         let outcome = timeout_at(attempt.deadline, exchange).await;
-        outcome.unwrap_or_else(|_| self.handle_timeout(node, connection.as_ref()))
+        let outcome = outcome.unwrap_or_else(|_| self.handle_timeout(node, connection.as_ref()));
+        (outcome, connection)
     }
 
     /// Returns the outcome of an attempt that timed out.

@@ -135,7 +135,8 @@ impl SuccessResponse {
         self.replayed
     }
 
-    /// Returns the effect of the whole call, if its request used `Request::unchanged_if`.
+    /// Returns the effect of the whole call, if its request used `Request::unchanged_if`. The replay
+    /// of a lease is `Uncertain` if another attempt of the call may have been granted.
     pub(crate) fn change(&self) -> ChangeStatus {
         self.change
     }

@@ -41,7 +41,7 @@ pub(crate) enum ReportedBy {
 pub(crate) enum Expected {
     /// A new range, which must be above the highest id known when its request was sent.
     Above(Option<u64>),
-    /// The original range of the caller's idempotency key, which may be below later grants.
+    /// The range of an earlier call with the same idempotency key, which may be below later grants.
     Replay,
 }
 

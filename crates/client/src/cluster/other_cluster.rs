@@ -160,6 +160,12 @@ impl Client {
             let detail = format!("{} does not belong to cluster {cluster}", attempt.node);
             return AttemptOutcome::Rejected(mismatch(detail, hint::CHECK_PIN));
         }
+        // An agent has served the request. A further one would spend a range, or hide a repeat in a
+        // replay.
+        let is_served = matches!(reply.outcome, AttemptOutcome::Success(_));
+        if is_served && reply.address().is_some_and(|it| it.ip() == address.ip()) {
+            return reply.outcome;
+        }
         // The search may have used half of a read's limit, so this request gets the other half.
         let deadline = match self.read_limit {
             Some(limit) => attempt.deadline.min(Instant::now() + limit / 2),

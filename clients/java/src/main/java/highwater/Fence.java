@@ -106,7 +106,7 @@ final class Fence {
     }
 
     /**
-     * Records a replay of the caller's key, or throws. It may be older than other grants, so it need only exceed the
+     * Records the replay of an earlier call, or throws. It may be older than other grants, so it need only exceed the
      * floor, and never fences the sequence.
      */
     void acceptReplay(Grant grant) {

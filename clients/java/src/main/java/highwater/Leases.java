@@ -123,10 +123,13 @@ final class Leases {
                 if (fence.usesOtherThan(grant.cluster())) {
                     topology.repeatCheck();
                 }
-                if (hasOwnKey && reply.headers().containsKey("idempotency-replayed")) {
-                    fence.acceptReplay(grant);
-                } else {
+                if (!hasOwnKey || !reply.headers().containsKey("idempotency-replayed")) {
                     fence.accept(grant, history.highest());
+                } else if (call.hasUnknownAttempt()) {
+                    // The range may be old, or this call may have raised the mark.
+                    fence.accept(grant, Fence.NO_ID);
+                } else {
+                    fence.acceptReplay(grant);
                 }
                 return grant;
             });
