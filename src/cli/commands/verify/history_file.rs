@@ -5,6 +5,7 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use encoding_rs::Encoding;
+use highwater_common::shell::quote;
 use highwater_history::{CheckError, LineError, ReadError, Source};
 use serde_json::error::Category;
 
@@ -44,7 +45,8 @@ pub(super) fn source(path: &Path) -> Result<Source, CliError> {
             not_a_history(&name)
                 .because("it is a JSON array")
                 .hint(format_args!(
-                    "convert it to one object per line: jq -c '.[]' {name}"
+                    "convert it to one object per line: jq -c '.[]' {}",
+                    quote(&name)
                 )),
         ));
     }
