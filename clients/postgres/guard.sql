@@ -5,7 +5,8 @@
 --
 -- Invariant: after a DDL statement, each column that had the default highwater.next_id is gone, or its
 -- table still has a column with that sequence. A table can therefore be dropped, renamed or widened, and
--- its key can move to a new column.
+-- its key can move to a new column. A cascade can still remove a default that also depends on another
+-- object, but `convert` writes no such default.
 --
 -- PostgreSQL does not report a replaced default, so the first trigger saves the defaults and the second
 -- compares them. A list in a table would be published, and wrong after a restore.

@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 use std::num::NonZeroU64;
 
 use highwater_common::sequence::{Settings, TimeLayout};
-use highwater_common::wire::{Column, CreateBody, SequenceBody};
+use highwater_common::wire::{CreateBody, SequenceBody};
 
 use super::existing::value;
 use crate::marks::{Mark, SequenceState};
@@ -69,8 +69,7 @@ pub(crate) fn in_create(requested: &CreateBody, found: &SequenceBody) -> Vec<Dif
         .increment
         .and_then(|it| NonZeroU64::new(value(it)));
     let increment = increment.unwrap_or(default.increment());
-    let max_value = requested.column.map(Column::max_value);
-    let max_value = max_value.or(time.map(TimeLayout::default_max_value));
+    let max_value = time.map(TimeLayout::default_max_value);
     let max_lease = time.map_or(default.max_lease(), |it| {
         it.fit(default.max_lease(), increment)
     });

@@ -1,8 +1,8 @@
 //! The margin: the ids that an import leaves to an old counter that is still running.
 //!
-//! A margin ends one increment below the sequence's `start`, which leaves room for a block. The mark rises with every grant, so it cannot
-//! show where Highwater's ids begin. No id below `start` is granted, and it changes only if the
-//! sequence is retired and created again.
+//! A margin ends one increment below the sequence's `start`, which leaves room for a block. The mark
+//! rises with every grant, so it cannot show where Highwater's ids begin. No id below `start` is
+//! granted, and it changes only if the sequence is retired and created again.
 //!
 //! The rules are those of "Margins" in docs/reference/import.md.
 

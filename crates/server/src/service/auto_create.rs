@@ -58,7 +58,7 @@ impl Service {
     }
 
     /// Creates a sequence that [follows its rule](Self::follows_rule), which needs only the scope of
-    /// a lease.
+    /// a lease. Without the admin scope, it does not round a restore's floor.
     pub(crate) async fn create_by_rule(
         &self,
         context: RequestContext<'_>,

@@ -1,10 +1,10 @@
 //! Exempts the retry of a granted lease from the quotas of ids (idempotency, I4). It still counts as
 //! a request.
 //!
-//! Every lease is charged like a new one, so a first attempt does no extra work. A retry that fits
-//! the quotas is refunded afterward. A retry that exceeds them gets its reply from a linearizable read,
-//! and never reaches the log, where its key might have expired. No values are therefore granted
-//! without a charge.
+//! Every lease is charged like a new one, so a first attempt within the quotas does no extra work. A
+//! retry that fits them is refunded afterward. Any lease with a key that exceeds them gets its reply
+//! from a linearizable read, and never reaches the log, where its key might have expired. No values
+//! are therefore granted without a charge.
 
 use super::quota::QuotaError;
 use super::{RequestContext, Service, ServiceError};

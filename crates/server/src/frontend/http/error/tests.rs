@@ -190,7 +190,7 @@ async fn every_error_response_matches_the_golden_file() {
 }
 
 #[tokio::test]
-async fn facts_are_sent_as_fields_and_in_the_text() {
+async fn facts_are_sent_as_fields() {
     let limit = NonZeroU32::MIN;
     let wait = Duration::from_secs(1);
     let too_large = || {
