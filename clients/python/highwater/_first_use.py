@@ -33,14 +33,15 @@ def take_id(
     """
     if handle in _used:
         return take()
-    info = _unused_counter(handle, show)
+    client: Any = handle._client
+    info = _unused_counter(client, show)
     if info is not None and info["next"] is not None:
         # The sequence cannot reach higher ids, such as those in the bands of a MySQL migration.
         limit = min(info["max_value"], _BIGINT_MAX)
         table, highest = read_highest(limit)
         is_below = isinstance(highest, (int, Decimal)) and highest >= info["next"]
         # Another worker may have stored the sequence's first ids since the first read.
-        if is_below and show(handle._client, handle._client.deadline)["high"] is None:
+        if is_below and show(client, client.deadline)["high"] is None:
             raise _below_stored(handle.name, info["next"], table, highest)
     value = take()
     # A failure leaves the check in force, because the operator may yet create the sequence.
@@ -48,9 +49,8 @@ def take_id(
     return value
 
 
-def _unused_counter(handle: BaseSequence, show: Callable[[Any, float], SequenceInfo]) -> SequenceInfo | None:
+def _unused_counter(client: Any, show: Callable[[Any, float], SequenceInfo]) -> SequenceInfo | None:
     """Returns the state of the sequence, or None if it is not known to be an unused counter."""
-    client: Any = handle._client
     # Each test run has a new fake, and its fixtures may have any ids.
     if client._is_fake:
         return None
