@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"fmt"
 	"sync"
+	"sync/atomic"
 )
 
 // fencedSequencesMax limits the fence's memory. It forgets the least recently leased sequence.
@@ -54,6 +55,9 @@ type fence struct {
 	pinned string
 	// repeats maps each fenced sequence to its *Error, and never forgets one. A read takes no lock.
 	repeats sync.Map
+	// hasUnknownAttempt is whether a lease with the user's key may have been granted without a response.
+	// A replay may then be this client's own grant, which has raised the mark.
+	hasUnknownAttempt atomic.Bool
 
 	mu        sync.Mutex
 	current   identity
@@ -143,8 +147,8 @@ func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
 	return f.admit(grant, highestWhenSent, false)
 }
 
-// acceptReplay is like accept for the replay of an earlier call, which may be older than other grants.
-// It need only exceed the floor, and never fences the sequence.
+// acceptReplay is like accept for a replay of the user's key, which may be older than other grants.
+// It need only exceed the floor, and fences the sequence only after an unknown attempt.
 func (f *fence) acceptReplay(grant Grant) *Error { return f.admit(grant, mark{}, true) }
 
 func (f *fence) admit(grant Grant, highestWhenSent mark, isReplay bool) *Error {
@@ -174,7 +178,7 @@ func (f *fence) admit(grant Grant, highestWhenSent mark, isReplay bool) *Error {
 	if required := past.floor.raisedTo(highestWhenSent); required.isSet && grant.First <= required.id {
 		const cause = "the cluster was rolled back, or restored with too small an advance"
 		reason := fmt.Sprintf("%d was already granted, so %s", required.id, cause)
-		if isReplay {
+		if isReplay && !f.hasUnknownAttempt.Load() {
 			return reject(reason, fencedHint)
 		}
 		hint := fmt.Sprintf("this client rejects every further lease of %s: %s", grant.Sequence, repeatHint)

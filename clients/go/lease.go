@@ -60,6 +60,9 @@ func (c *Client) requestGrant(ctx context.Context, name string, count uint64, ru
 	}
 	_, past := c.fence.snapshot(name)
 	hasOwnKey := rules.key != ""
+	if hasOwnKey {
+		rules.onUnknown = func() { c.fence.hasUnknownAttempt.Store(true) }
+	}
 	// A key would force a cached sequence to commit every lease.
 	if !hasOwnKey && !past.cached {
 		var err *Error
@@ -71,10 +74,6 @@ func (c *Client) requestGrant(ctx context.Context, name string, count uint64, ru
 	rules.path = sequencePath(name) + "/leases"
 	rules.sequence = name
 	rules.body = fmt.Appendf(nil, `{"count":%d}`, count)
-	hasUnknownAttempt := false
-	if hasOwnKey {
-		rules.onUnknown = func() { hasUnknownAttempt = true }
-	}
 	received, err := c.caller.call(ctx, rules)
 	if err != nil {
 		// A cluster never forgets a sequence. The node's hint to create it would repeat a counter's ids.
@@ -92,14 +91,10 @@ func (c *Client) requestGrant(ctx context.Context, name string, count uint64, ru
 	if cluster, _ := c.fence.snapshot(name); cluster != "" && cluster != grant.Cluster {
 		c.caller.topology.repeatCheck()
 	}
-	switch isReplay := hasOwnKey && received.header.Get("Idempotency-Replayed") != ""; {
-	case !isReplay:
-		err = c.fence.accept(grant, past.highest)
-	case hasUnknownAttempt:
-		// The range may be old, or this call may have raised the mark.
-		err = c.fence.accept(grant, mark{})
-	default:
+	if hasOwnKey && received.header.Get("Idempotency-Replayed") != "" {
 		err = c.fence.acceptReplay(grant)
+	} else {
+		err = c.fence.accept(grant, past.highest)
 	}
 	if err != nil {
 		return Grant{}, err

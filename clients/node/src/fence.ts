@@ -33,6 +33,11 @@ function max(one: bigint, other: bigint): bigint {
 
 export class Fence {
   readonly pinned: string | undefined;
+  /**
+   * Whether a lease with the caller's key may have been granted without a response. A replay may then be this client's
+   * own grant, which has raised the mark.
+   */
+  hasUnknownAttempt = false;
   readonly #sequences = new Map<string, SequenceHistory>();
   /** The error message of each fenced sequence, which is never forgotten. */
   readonly #repeats = new Map<string, string>();
@@ -97,7 +102,8 @@ export class Fence {
 
   /**
    * Records the grant, or throws `Fenced`. `highestWhenSent` is the highest id known when the lease was sent, because
-   * responses to concurrent leases may arrive in any order. The replay of an earlier call never fences the sequence.
+   * responses to concurrent leases may arrive in any order. A replay of the caller's key may be older than other
+   * grants, so it need only exceed the floor, and fences the sequence only after an unknown attempt.
    */
   accept(grant: Grant, highestWhenSent: bigint | undefined, isReplay: boolean): void {
     const { sequence, cluster, epoch, first, last, cached } = grant;
@@ -109,11 +115,11 @@ export class Fence {
     const history = this.#sequences.get(sequence) ?? { cluster, cached, highest: NO_ID, floor: NO_ID };
     // A restore drops all idempotency keys, so even a replay must be above every id of the old cluster.
     const floor = history.cluster === cluster ? history.floor : history.highest;
-    const required = max(floor, highestWhenSent ?? NO_ID);
+    const required = isReplay ? floor : max(floor, highestWhenSent ?? NO_ID);
     if (first <= required) {
       const cause = "the cluster was rolled back, or restored with too small an advance";
       const problem = `${rejected}: ${required} was already granted, so ${cause}`;
-      if (isReplay) throw new Fenced(`${problem}; ${FENCED_HINT}`);
+      if (isReplay && !this.hasUnknownAttempt) throw new Fenced(`${problem}; ${FENCED_HINT}`);
       const message = `${problem}; this client rejects every further lease of ${sequence}: ${REPEAT_HINT}`;
       this.#repeats.set(sequence, message);
       throw new Fenced(message);

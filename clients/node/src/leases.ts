@@ -109,19 +109,15 @@ export class Leases {
     if (repeat) throw repeat;
     const history = this.#fence.history(name);
     const keys = this.#keys;
-    let hasUnknownAttempt = false;
     const call = {
       ...controls,
-      onUnknown: () => {
-        hasUnknownAttempt = true;
-        controls.onUnknown?.();
-      },
       method: "POST" as const,
       path: `${sequencePath(name)}/leases`,
       body: { count },
       // A key would force a cached sequence to commit every lease.
       key: key ?? (history?.cached ? undefined : keys.next()),
       advice: key === undefined ? "retry the lease, which returns new ids and at worst leaves a gap" : undefined,
+      onUnknown: key === undefined ? controls.onUnknown : () => (this.#fence.hasUnknownAttempt = true),
       parse: (response: Success) => parseLease(response, name, count),
     };
     const { grant, isReplay } = await this.#caller.call(call).catch((error: unknown) => {
@@ -133,10 +129,8 @@ export class Leases {
     });
     // A grant from a restored or foreign cluster means that some nodes must be excluded.
     if (grant.cluster !== (this.#fence.cluster ?? grant.cluster)) this.#topology.repeatCheck();
-    // A replay of the caller's key may be older than other grants, or come from another attempt of this call.
-    const mayBeOld = key !== undefined && isReplay;
     try {
-      this.#fence.accept(grant, mayBeOld ? undefined : history?.highest, mayBeOld && !hasUnknownAttempt);
+      this.#fence.accept(grant, history?.highest, key !== undefined && isReplay);
     } catch (error) {
       if (this.repeat(name)) this.#dropBuffer(name);
       throw error;

@@ -102,6 +102,7 @@ export class RetryLoop<T> {
       }
       throw this.#giveUp();
     } finally {
+      this.#abandonAttempts();
       this.#attempts.cancel();
     }
   }
@@ -180,7 +181,7 @@ export class RetryLoop<T> {
     if (kind === "rejected") {
       // Without a key, another attempt may have taken the last ids.
       const mayHaveLastIds = call.key === undefined && problem?.code === "exhausted";
-      if (call.method === "GET" || (yields && !mayHaveLastIds)) throw this.#refuse(failure);
+      if (call.method === "GET" || (yields && !mayHaveLastIds)) throw refused(failure, call.path);
       return;
     }
     if (kind === "unknown" && call.method !== "GET") {
@@ -188,7 +189,9 @@ export class RetryLoop<T> {
       call.onUnknown?.();
     }
     // Another attempt of this write may have caused a retryable error, for example by using the quota.
-    if (yields && (call.method === "GET" || (!this.#unknown && this.#attempts.isIdle))) throw this.#refuse(failure);
+    if (yields && (call.method === "GET" || (!this.#unknown && this.#attempts.isIdle))) {
+      throw refused(failure, call.path);
+    }
     this.#failure = moreInformative(this.#failure, failure);
     if (candidate.failures === 0) this.#failedNodes = [...(this.#failedNodes ?? []), node];
     candidate.notBefore = Math.max(candidate.notBefore, now() + withJitter(backoff(failure, candidate.failures++)));
@@ -202,15 +205,9 @@ export class RetryLoop<T> {
     return isUnknown;
   }
 
-  #refuse(failure: Failure): Error {
-    this.#abandonAttempts();
-    return refused(failure, this.#call.path);
-  }
-
   #succeed(node: string, response: Success): T {
     const call = this.#call;
     const { nodes, topology } = this.#cluster;
-    this.#abandonAttempts();
     nodes.prefer(node);
     topology.noteSuccess(node);
     try {

@@ -69,6 +69,9 @@ class Fence:
         self._histories: OrderedDict[str, _History] = OrderedDict()  # the least recently leased first
         self._open_sequences = open_sequences
         self._repeats: dict[str, str] = {}  # the error message of each fenced sequence, which is never forgotten
+        # Whether a lease with the caller's key may have been granted without a response. A replay may then be this
+        # client's own grant, which has raised the mark.
+        self.has_unknown_attempt = False
 
     def cluster(self) -> str | None:
         """Returns the id of the pinned or current cluster, or None if the client knows none yet."""
@@ -126,7 +129,8 @@ class Fence:
     def admit(self, grant: Grant, highest_when_sent: int | None, *, is_replay: bool) -> None:
         """Records the grant, or raises `Fenced`. It must exceed `highest_when_sent` and the sequence's floor.
 
-        The replay of an earlier call never fences the sequence.
+        A replay of the caller's key may be older than other grants. It need only exceed the floor, and fences the
+        sequence only after an unknown attempt.
         """
         rejected = f"{grant.first} to {grant.last} of {grant.sequence} must not be used"
         with self.lock:
@@ -136,12 +140,12 @@ class Fence:
                 raise Fenced(f"{rejected}: {reason}; {FENCED_HINT}")
             history = self._histories.get(grant.sequence) or _History(grant)
             required = history.floor_in(grant.epoch)
-            if highest_when_sent is not None:
+            if highest_when_sent is not None and not is_replay:
                 required = max(required, highest_when_sent)
             if grant.first <= required:
                 cause = "a restore advanced the sequence too little, or the nodes' disks were rolled back"
                 problem = f"{rejected}: {required} was already granted, so {cause}"
-                if is_replay:
+                if is_replay and not self.has_unknown_attempt:
                     raise Fenced(f"{problem}; {FENCED_HINT}")
                 effect = f"this client rejects every further lease of {grant.sequence}"
                 self._repeats[grant.sequence] = f"{problem}; {effect}: {_REPEAT_HINT}"

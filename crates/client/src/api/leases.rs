@@ -14,7 +14,7 @@ use reqwest::Method;
 
 use crate::attempt::last_error::LastErrorResponse;
 use crate::attempt::request::{Effect, Request};
-use crate::attempt::response::ChangeStatus;
+use crate::attempt::response::{ChangeStatus, SuccessResponse};
 use crate::client::Client;
 use crate::cluster::fence::Expected;
 use crate::types::error::{ClientError, FenceReason};
@@ -155,7 +155,13 @@ impl Client {
             }
             Purpose::Range | Purpose::Keyed(_) => (request, known.highest),
         };
+        let keyed = has_callers_key.then(|| self.shared().fence.start_keyed_lease());
         let response = self.call(request).await;
+        if let Some(mut keyed) = keyed
+            && !has_unknown_attempt(&response)
+        {
+            keyed.settle();
+        }
         let response = response.map_err(|mut error| {
             // A cluster never forgets a name, so this response comes from another cluster.
             let code = error.problem().map(|problem| problem.code.as_str());
@@ -169,13 +175,10 @@ impl Client {
         })?;
         let node = response.node_id();
         let is_replay = has_callers_key && response.is_replay();
-        let expected = if !is_replay {
-            Expected::Above(previous_highest)
-        } else if response.change() == ChangeStatus::Uncertain {
-            // The range may be old, or this call may have raised the mark.
-            Expected::Above(None)
-        } else {
+        let expected = if is_replay {
             Expected::Replay
+        } else {
+            Expected::Above(previous_highest)
         };
         let grant =
             response.parse_body(|body| Grant::from_response(body, node, sequence, count))?;
@@ -244,5 +247,13 @@ impl Client {
             }
         }
         passed
+    }
+}
+
+/// Returns whether an attempt of a lease may have been granted without a response.
+fn has_unknown_attempt(result: &Result<SuccessResponse, ClientError>) -> bool {
+    match result {
+        Ok(response) => response.change() == ChangeStatus::Uncertain,
+        Err(error) => matches!(error, ClientError::Unknown { .. }),
     }
 }

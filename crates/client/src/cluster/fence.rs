@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::mem;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, RwLock};
 
 use highwater_common::sequence::SequenceName;
@@ -41,7 +42,7 @@ pub(crate) enum ReportedBy {
 pub(crate) enum Expected {
     /// A new range, which must be above the highest id known when its request was sent.
     Above(Option<u64>),
-    /// The range of an earlier call with the same idempotency key, which may be below later grants.
+    /// The original range of the caller's idempotency key, which may be below later grants.
     Replay,
 }
 
@@ -61,10 +62,31 @@ pub(crate) struct Fence {
     /// The only cluster whose grants are accepted, if the user named one.
     pinned: Option<String>,
     after_repeat: AfterRepeat,
+    /// Whether a lease with the caller's key may have been granted without a response. A replay may
+    /// then be this client's own grant, which has raised the mark.
+    has_unknown_attempt: AtomicBool,
     seen: Mutex<FenceState>,
     /// The error of each fenced sequence, which is never forgotten. It has its own lock, so that a
     /// forked child can copy it while other threads read it. The lock order is `seen`, `fenced`.
     fenced: RwLock<BTreeMap<SequenceName, ClientError>>,
+}
+
+/// A lease with the caller's key. If it is dropped unsettled, an attempt has an unknown outcome.
+pub(crate) struct KeyedLease<'a>(Option<&'a Fence>);
+
+impl KeyedLease<'_> {
+    /// Records that no attempt was granted without a response.
+    pub(crate) fn settle(&mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for KeyedLease<'_> {
+    fn drop(&mut self) {
+        if let Some(fence) = self.0 {
+            fence.has_unknown_attempt.store(true, Ordering::SeqCst);
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -127,6 +149,7 @@ impl Fence {
         Self {
             pinned: self.pinned.clone(),
             after_repeat: self.after_repeat,
+            has_unknown_attempt: self.has_unknown_attempt.load(Ordering::SeqCst).into(),
             seen: Mutex::new(seen.unwrap_or_default()),
             fenced: RwLock::new(fenced.unwrap_or_default()),
         }
@@ -139,6 +162,10 @@ impl Fence {
     pub(crate) fn check_sequence(&self, sequence: &SequenceName) -> Result<(), ClientError> {
         let fenced = self.fenced.read().ignore_poison();
         fenced.get(sequence).cloned().map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn start_keyed_lease(&self) -> KeyedLease<'_> {
+        KeyedLease(Some(self))
     }
 
     pub(crate) fn pinned(&self) -> Option<&str> {
@@ -212,8 +239,10 @@ impl Fence {
             grant: Box::new(grant.clone()),
             reason,
         };
-        // A replay does not raise the mark, and may predate a repair of the cluster.
-        if is_too_low && expected != Expected::Replay && self.after_repeat == AfterRepeat::Stop {
+        // The replay of another client's grant does not raise the mark, and may predate a repair.
+        let may_be_own =
+            expected != Expected::Replay || self.has_unknown_attempt.load(Ordering::SeqCst);
+        if is_too_low && may_be_own && self.after_repeat == AfterRepeat::Stop {
             let mut fenced = self.fenced.write().ignore_poison();
             fenced.insert(sequence.clone(), error.clone());
         }

@@ -32,6 +32,11 @@ final class Fence {
     private final Map<String, History> sequences = new LinkedHashMap<>(16, 0.75f, true);
     /** The error message of each fenced sequence, which is never forgotten. A read takes no lock. */
     private final Map<String, String> repeats = new ConcurrentHashMap<>();
+    /**
+     * Whether a lease with the caller's key may have been granted without a response. A replay may then be this
+     * client's own grant, which has raised the mark.
+     */
+    private volatile boolean hasUnknownAttempt;
     private String currentCluster;
     private long currentEpoch;
 
@@ -106,11 +111,18 @@ final class Fence {
     }
 
     /**
-     * Records the replay of an earlier call, or throws. It may be older than other grants, so it need only exceed the
-     * floor, and never fences the sequence.
+     * Records a replay of the caller's key, or throws. It may be older than other grants, so it need only exceed the
+     * floor, and fences the sequence only after an unknown attempt.
      */
     void acceptReplay(Grant grant) {
         admit(grant, NO_ID, true);
+    }
+
+    /** Records the attempts of a lease with the caller's key. */
+    void noteAttempts(Call call) {
+        if (call.hasUnknownAttempt()) {
+            hasUnknownAttempt = true;
+        }
     }
 
     private synchronized void admit(Grant grant, long highestWhenSent, boolean isReplay) {
@@ -130,7 +142,7 @@ final class Fence {
         if (grant.first() <= required) {
             String cause = "the cluster was rolled back, or restored with too small an advance";
             String reason = required + " was already granted, so " + cause;
-            if (isReplay) {
+            if (isReplay && !hasUnknownAttempt) {
                 throw new Fenced(describe(grant, reason, HINT));
             }
             String hint = "this client rejects every further lease of " + name + ": " + REPEAT_HINT;

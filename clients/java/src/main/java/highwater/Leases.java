@@ -123,16 +123,19 @@ final class Leases {
                 if (fence.usesOtherThan(grant.cluster())) {
                     topology.repeatCheck();
                 }
-                if (!hasOwnKey || !reply.headers().containsKey("idempotency-replayed")) {
-                    fence.accept(grant, history.highest());
-                } else if (call.hasUnknownAttempt()) {
-                    // The range may be old, or this call may have raised the mark.
-                    fence.accept(grant, Fence.NO_ID);
-                } else {
+                if (hasOwnKey && reply.headers().containsKey("idempotency-replayed")) {
+                    fence.noteAttempts(call);
                     fence.acceptReplay(grant);
+                } else {
+                    fence.accept(grant, history.highest());
                 }
                 return grant;
             });
+        } catch (UnknownOutcome error) {
+            if (hasOwnKey) {
+                fence.noteAttempts(call);
+            }
+            throw error;
         } catch (Fenced error) {
             // No caller learns of a repeat while the handle still has ids of that sequence.
             if (repeat(name) != null) {
