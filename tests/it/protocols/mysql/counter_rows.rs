@@ -80,6 +80,22 @@ async fn row_without_a_sequence_fails_until_it_is_imported_if_another_row_has_on
 }
 
 #[tokio::test]
+async fn documented_merge_keeps_one_counter_for_a_row_and_other_clients() {
+    let (server, mut client) = start(&[], "photos,2 t:albums,9").await;
+    let update = "UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = 'photos'";
+    let error = client.insert_id(update).await.unwrap_err();
+    assert!(error.contains("must change to the row's name"), "{error}");
+
+    server.cli("sequence create t:photos").await;
+    server.cli("sequence retire photos").await;
+    server.cli("sequence advance t:photos 3").await;
+
+    assert_eq!(client.insert_id(update).await, Ok(4));
+    assert_eq!(server.cli("next t:photos").await.trim(), "5");
+    assert_eq!(client.insert_id(update).await, Ok(6));
+}
+
+#[tokio::test]
 async fn rule_does_not_create_the_fallback_of_a_row_if_another_row_has_a_sequence() {
     let (_server, mut client) = start(&["--auto-create-prefix=acme*"], "u:north,9").await;
 

@@ -51,7 +51,8 @@ impl NameConflict {
             }
             Self::RowWithoutSequence { .. } => {
                 "import the row with that sequence's mark, or with its value in MySQL if that is \
-                 higher; first read docs/reference/mysql.md#separate-the-rows"
+                 higher; other clients that use that sequence as the same counter must change to \
+                 the row's name; first read docs/reference/mysql.md#separate-the-rows"
             }
             Self::Lookalike { .. } => {
                 "merge the names if they are one counter; only for two counters, use highwater \
