@@ -142,7 +142,8 @@ fn exhaustion_line(sequences: &[SequenceBody], colours: Colours) -> Line<'static
     let used = used_percent(first);
     match first.exhausted_in_seconds {
         _ if is_fully_reserved(first) => {
-            let text = format!(" Sequence {name} has no ids beyond the leader's cache.");
+            let text =
+                format!(" Sequence {name} is exhausted, except for any ids in the leader's cache.");
             Line::styled(text, colours.alarm())
         }
         _ if first.next.is_none() => {

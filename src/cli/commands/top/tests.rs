@@ -402,7 +402,7 @@ fn only_a_sequence_without_a_cache_is_shown_as_exhausted() {
         (0, "is exhausted and rejects leases.", " exhausted\n"),
         (
             1_000,
-            "has no ids beyond the leader's cache.",
+            "is exhausted, except for any ids in the leader's cache.",
             " fully reserved\n",
         ),
     ] {

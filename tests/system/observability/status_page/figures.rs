@@ -71,7 +71,7 @@ async fn page_reports_failing_leases_only_without_a_cache() {
     assert_eq!(card, "Fully reserved");
     assert_eq!(
         page.text("#end .detail").await,
-        "cached has no ids beyond the leader's cache."
+        "cached is exhausted, except for any ids in the leader's cache."
     );
     assert_eq!(
         page.text("#sequences td:last-child").await,

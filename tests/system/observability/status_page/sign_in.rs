@@ -195,3 +195,22 @@ async fn tab_at_the_form_causes_no_lease_errors() {
     })
     .await;
 }
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn form_appears_if_a_proxy_replaces_the_body_of_a_401() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = three_nodes_with(directory.path(), program(), &[]).await;
+    let mut page = Page::open(&cluster.urls()[0]).await;
+    page.wait_for("#health", |text| text == "Healthy").await;
+
+    page.run("{ fetch = async () => new Response('Unauthorized', { status: 401 }); }")
+        .await;
+
+    wait_until("the form appears", async || {
+        page.run("document.querySelector('#token-form').hidden")
+            .await
+            == false
+    })
+    .await;
+}

@@ -192,7 +192,7 @@ function listFailed(error) {
 
 async function lookFailed(error) {
     showStale();
-    const needsToken = TOKEN_CODES.includes(error.code);
+    const needsToken = error.status === 401 || TOKEN_CODES.includes(error.code);
     // A node cannot always tell that the token is the cause, so any of its errors shows the form.
     // A token that has worked is not the cause if no node responds.
     const isTokenSuspect = hasToken() && (typeof error.code === "string" || !seen.cluster);

@@ -131,7 +131,7 @@ export function end(sequences) {
         return ["", "No sequences", "Create one with: highwater sequence create NAME"];
     }
     if (isFullyReserved(first)) {
-        return ["bad", "Fully reserved", `${shortened(first.sequence)} has no ids beyond the leader's cache.`];
+        return ["bad", "Fully reserved", `${shortened(first.sequence)} is exhausted, except for any ids in the leader's cache.`];
     }
     const [state, seconds] = [urgency(first), first.exhausted_in_seconds ?? Infinity];
     const used = `${shortened(first.sequence)} is ${percent(first)} used`;
