@@ -102,7 +102,7 @@ export class RetryLoop<T> {
       }
       throw this.#giveUp();
     } finally {
-      this.#abandonAttempts();
+      if (this.#hasWriteInFlight()) call.onUnknown?.();
       this.#attempts.cancel();
     }
   }
@@ -172,7 +172,6 @@ export class RetryLoop<T> {
     const call = this.#call;
     const { kind, problem } = failure;
     if (kind === "fenced") {
-      this.#abandonAttempts();
       throw new Fenced(`${failure.message}; ${failure.hint}`);
     }
     const candidate = this.#candidates.find((other) => other.node === node)!;
@@ -198,11 +197,8 @@ export class RetryLoop<T> {
     this.#avoid(node);
   }
 
-  /** Reports the attempts that the call leaves in flight. Returns whether one of them may be applied. */
-  #abandonAttempts(): boolean {
-    const isUnknown = !this.#attempts.isIdle && this.#call.method !== "GET";
-    if (isUnknown) this.#call.onUnknown?.();
-    return isUnknown;
+  #hasWriteInFlight(): boolean {
+    return !this.#attempts.isIdle && this.#call.method !== "GET";
   }
 
   #succeed(node: string, response: Success): T {
@@ -222,7 +218,7 @@ export class RetryLoop<T> {
 
   #giveUp(): Error {
     const call = this.#call;
-    const unknown = this.#abandonAttempts() ? { message: "an attempt had no response yet" } : this.#unknown;
+    const unknown = this.#hasWriteInFlight() ? { message: "an attempt had no response yet" } : this.#unknown;
     const rejection = this.#rejected?.result;
     if (rejection?.problem && call.yieldsTo?.(rejection.problem, 0)) return refused(rejection, call.path);
     if (rejection) return unknown ? unknownOutcome(call, rejection) : refused(rejection, call.path);
