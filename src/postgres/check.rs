@@ -12,7 +12,7 @@ use tokio_postgres::error::SqlState;
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::decide::group::Scope;
-use crate::postgres::decide::rules::CONVERT_HINT;
+use crate::postgres::decide::rules::{CONVERT_HINT, SKIP_TABLE_HINT};
 use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::comparison::Comparison;
@@ -159,7 +159,7 @@ fn keys_without_default<'a>(unchecked: impl Iterator<Item = &'a Key>) -> Option<
             "these keys have no default, so the check cannot know whether their ids repeat across shards: {list}"
         ),
         format!(
-            "if a key's ids come from a converted sequence or are unique otherwise, add --skip for its table; only \
+            "if a key's ids come from a converted sequence or are unique otherwise, {SKIP_TABLE_HINT}; only \
              if they may repeat, mark the table as in COMMENT ON TABLE {example} IS 'highwater: local';"
         ),
     ))
@@ -177,7 +177,7 @@ fn shard_warnings(survey: &Survey, selection: &Selection) -> Vec<Finding> {
     for key in computed.filter(|key| selection.includes(key)) {
         warnings.push(Finding::new(
             format!("{key} is not checked: its ids come from a function of its own"),
-            "if its ids are unique or may repeat, add --skip for its table",
+            format!("if its ids are unique or may repeat, {SKIP_TABLE_HINT}"),
         ));
     }
     if setup.has_stand_in || survey.linked_keys().next().is_none() {

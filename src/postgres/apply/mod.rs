@@ -177,7 +177,8 @@ async fn rehearse(
         {
             Ok(_) => {}
             Err(error) if error.is_dependency() => {
-                let hint = "remove that dependency, or add --skip for its table";
+                let skip = conversion.sequence.group.skip_hint();
+                let hint = format!("remove that dependency, or {skip}");
                 problems.push(Finding::new(error.to_string(), hint));
             }
             Err(error) => return Err(error),

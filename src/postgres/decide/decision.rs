@@ -22,9 +22,6 @@ use crate::postgres::error::Finding;
 use crate::postgres::state::buffer::Mode;
 use crate::postgres::state::record::SharedSettings;
 
-const WIDEN_HINT: &str = "widen its keys and sequences, or add --skip for its tables; see \
-    docs/operate/shards.md#widen-a-key";
-
 /// The change to a sequence in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -330,13 +327,20 @@ impl Group<'_> {
                 format!("{name} has no ids left between {highest_id} and its maximum {max_value}"),
                 lost_settings
                     .and_then(|settings| self.higher_maximum_hint(settings, *highest_id))
-                    .unwrap_or_else(|| WIDEN_HINT.to_owned()),
+                    .unwrap_or_else(|| self.widen_hint()),
             ),
             Conflict::Blocks { size } => Finding::new(
                 format!("a shard may use blocks of {size} ids, but {name} has a smaller increment"),
                 "if each value is one id, set INCREMENT 1 on that shard's sequence",
             ),
         }
+    }
+
+    fn widen_hint(&self) -> String {
+        format!(
+            "widen its keys and sequences, or {}; see docs/operate/shards.md#widen-a-key",
+            self.skip_hint()
+        )
     }
 }
 

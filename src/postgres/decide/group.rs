@@ -9,7 +9,7 @@ use crate::import::existing::Existing;
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::margin::CounterId;
 use crate::postgres::decide::naming::Names;
-use crate::postgres::decide::rules;
+use crate::postgres::decide::rules::{self, SKIP_TABLE_HINT};
 use crate::postgres::error::Finding;
 use crate::postgres::state::buffer::Buffer;
 use crate::postgres::state::database::Database;
@@ -202,6 +202,16 @@ impl<'a> Group<'a> {
 
     pub(crate) fn locals(&self) -> impl Iterator<Item = (&Part<'a>, &Local<'a>)> {
         (self.parts.iter()).flat_map(|part| part.locals.iter().map(move |local| (part, local)))
+    }
+
+    /// Returns the advice for leaving these keys out. Only its table can name a key without a local sequence.
+    pub(crate) fn skip_hint(&self) -> String {
+        let sequences = self.locals().map(|(_, local)| local.sequence.argument());
+        let sequences = Vec::from_iter(sequences.collect::<BTreeSet<_>>());
+        if sequences.is_empty() || self.parts.iter().any(|part| !part.converted.is_empty()) {
+            return SKIP_TABLE_HINT.to_owned();
+        }
+        format!("add --skip {}", sequences.join(" --skip "))
     }
 
     pub(crate) fn column_max(&self) -> u64 {

@@ -12,6 +12,8 @@ use crate::postgres::state::keys::{Key, Source};
 use crate::postgres::state::survey::Survey;
 
 pub(crate) const CONVERT_HINT: &str = "run `highwater postgres convert` on all shards";
+pub(crate) const SKIP_TABLE_HINT: &str =
+    "add --skip for its table unless the table has another key, which would be skipped too";
 pub(crate) const STAGING: &str = "docs/guide/shards.md#staging-copies";
 pub(crate) const REPAIR: &str = "docs/operate/shards.md#repair-a-key";
 

@@ -23,7 +23,7 @@ impl Group<'_> {
                     "{} is time-based, so a range would hold the ids of future times",
                     self.name
                 ),
-                "add --skip for its tables",
+                self.skip_hint(),
             )),
             mode => Ok(mode),
         }
