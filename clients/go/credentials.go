@@ -17,8 +17,8 @@ const readBytesMax = 1 << 20
 
 var secretPattern = regexp.MustCompile(`^[!-~]+$`)
 
-// reloadable is a value from a file that may be replaced while the client runs. Only the first
-// read blocks its caller, because a file on a network volume can hang.
+// reloadable is a value from a file that may be replaced while the client runs. Once a read has
+// succeeded, no other blocks its caller, because a file on a network volume can hang.
 type reloadable[T any] struct {
 	read  func() (T, *Error)
 	value atomic.Pointer[T]
@@ -29,10 +29,20 @@ type reloadable[T any] struct {
 }
 
 func load[T any](read func() (T, *Error)) (*reloadable[T], *Error) {
-	value, err := read()
 	loaded := &reloadable[T]{read: read}
-	loaded.value.Store(&value)
-	return loaded, err
+	return loaded, loaded.readFirst()
+}
+
+// readFirst reads the file in the calling goroutine, unless a read has succeeded.
+func (r *reloadable[T]) readFirst() *Error {
+	if r.value.Load() != nil {
+		return nil
+	}
+	value, err := r.read()
+	if err == nil {
+		r.value.Store(&value)
+	}
+	return err
 }
 
 func (r *reloadable[T]) current() T { return *r.value.Load() }

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -76,6 +77,19 @@ func tlsClient(t *testing.T) (*Client, *reloadable[*x509.CertPool], string) {
 	path := writeFile(t, string(certificate), 0o600)
 	client := open(t, New, Config{URLs: []string{server.URL}, CAFile: path})
 	return client, client.caller.sender.transport.(*httpTransport).roots, path
+}
+
+func TestClientOfATunnelVerifiesMembersWithTheCAFile(t *testing.T) {
+	direct, _, path := tlsClient(t)
+	member := direct.caller.sender.nodes.configured[0]
+	reach := func(path string) *failure {
+		client := open(t, New, Config{URLs: []string{"127.0.0.1:1"}, CAFile: path})
+		_, failed := client.caller.sender.transport.send(background, member, request{method: http.MethodGet, path: "/livez"}, "")
+		return failed
+	}
+
+	equal(t, reach(path), nil)
+	equal(t, strings.Contains(reach(path+".missing").message, "cannot read the CA file"), true)
 }
 
 func TestHungCAFileStopsNoConnection(t *testing.T) {

@@ -92,11 +92,7 @@ type httpTransport struct {
 }
 
 func newHTTPTransport(resolver *resolver, config Config) (transport, *Error) {
-	path := config.CAFile
-	if !some(config.URLs, usesTLS) {
-		path = ""
-	}
-	roots, err := load(func() (*x509.CertPool, *Error) { return readRoots(path) })
+	roots := &reloadable[*x509.CertPool]{read: func() (*x509.CertPool, *Error) { return readRoots(config.CAFile) }}
 	t := &httpTransport{resolver: resolver, tls: new(tls.Config), roots: roots}
 	t.pools = pools{create: t.newPool, byNode: map[string]*http.Transport{}}
 	t.connectTimeout = lesser(connectTimeoutMax, config.Timeout/4)
@@ -106,7 +102,10 @@ func newHTTPTransport(resolver *resolver, config Config) (transport, *Error) {
 	// A configuration that is shared with net/http may offer HTTP/2.
 	t.tls.NextProtos = nil
 	t.tls.MinVersion = greater(t.tls.MinVersion, tls.VersionTLS12)
-	return t, err
+	if some(config.URLs, usesTLS) {
+		return t, roots.readFirst()
+	}
+	return t, nil
 }
 
 func (t *httpTransport) newPool(avoided net.IPAddr) *http.Transport {
@@ -118,6 +117,10 @@ func (t *httpTransport) newPool(avoided net.IPAddr) *http.Transport {
 		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
 			config := t.tls.Clone()
 			if config.RootCAs == nil {
+				// A learned member may be the first node with TLS. The call's error must not match ErrInvalid.
+				if err := t.roots.readFirst(); err != nil {
+					return nil, errors.New(err.Error())
+				}
 				t.roots.startRead().awaitAtMost(ctx, dialTargetOf(ctx).refreshWait)
 				config.RootCAs = t.roots.current()
 			}

@@ -66,8 +66,9 @@ function readCredentials(options: InternalOptions): { token: Token; caPath: stri
 }
 
 function createTransport(nodes: Nodes, caPath: string | undefined): Transport {
-  const usesTls = nodes.configured.some((node) => node.startsWith("https:"));
-  return new HttpTransport(usesTls && caPath !== undefined ? new CaFile(caPath) : undefined);
+  const caFile = caPath === undefined ? undefined : new CaFile(caPath);
+  if (nodes.configured.some((node) => node.startsWith("https:"))) caFile?.load();
+  return new HttpTransport(caFile);
 }
 
 /** A client of one cluster. One is enough for a process. It connects on its first call. */

@@ -63,7 +63,11 @@ export class CaFile {
 
   constructor(path: string) {
     this.#path = path;
-    this.#accept(readFirst(path, "CA file"));
+  }
+
+  /** Reads the file synchronously, unless a read has succeeded. Throws if the file is unusable. */
+  load(): void {
+    if (this.#pem === "") this.#accept(readFirst(this.#path, "CA file"));
   }
 
   /** The last valid contents of the file. */

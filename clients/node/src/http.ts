@@ -33,13 +33,14 @@ const POOL = {
 };
 
 const RESPONSE_HINT = "check that the node is running and that the URL has its API port and the right scheme";
+const CA_HINT = "pass the cluster's CA certificate as caFile, or set HIGHWATER_CA_CERT";
 /** The fix for a failure to connect, by error code and system call. The first match applies. */
 const CONNECT_HINTS: readonly (readonly [RegExp, string])[] = [
   [/ECONNREFUSED/, "nothing is listening there: start the node, or correct the host and port"],
   [/ENOTFOUND|EAI_|getaddrinfo/, "the host name does not resolve: check its spelling and DNS"],
   [/CERT_HAS_EXPIRED|CERT_NOT_YET_VALID/, "renew the certificate, or correct this machine's clock"],
   [/ALTNAME/, "use a host that the node's certificate lists, or reissue the certificate for this host"],
-  [/CERT|SIGNATURE/, "pass the cluster's CA certificate as caFile, or set HIGHWATER_CA_CERT"],
+  [/CERT|SIGNATURE/, CA_HINT],
   [/EPROTO|ERR_SSL/, "the TLS handshake failed: use http:// if the node runs without TLS"],
 ];
 
@@ -55,9 +56,15 @@ export class HttpTransport implements Transport {
   }
 
   async send(request: HttpRequest): Promise<HttpResponse | NoResponse> {
+    if (!this.#caFile || !usesTls(request.url)) return this.#dispatch(request);
+    try {
+      // A learned member may be the first node with TLS.
+      this.#caFile.load();
+    } catch (error) {
+      return { sent: false, cause: (error as Error).message, hint: CA_HINT };
+    }
     // The pool is keyed by the CAs, so even a check without a wait retires the connections of an old CA.
-    const check = usesTls(request.url) ? this.#caFile?.check() : undefined;
-    if (!check) return this.#dispatch(request);
+    const check = this.#caFile.check();
     if (request.address === undefined && this.#idleSockets(request.node).length > 0) return this.#dispatch(request);
     const until = now() + request.timeoutMs;
     await check.waitUntilAge(Math.min(request.refreshWaitMs, request.timeoutMs / 2), request.signal);

@@ -1,11 +1,12 @@
 // TLS and tokens on a real node.
 
 import assert from "node:assert/strict";
+import dns from "node:dns";
 import { copyFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 
-import { cli, connect, directory, runScript, startNode, waitUntil } from "./support.mjs";
+import { cli, connect, directory, runScript, serve, startNode, waitUntil } from "./support.mjs";
 
 test("a node with TLS and tokens", async (t) => {
   const certs = directory();
@@ -66,5 +67,34 @@ test("a node with TLS and tokens", async (t) => {
 
   await t.test("rejects plain HTTP", async (subtest) => {
     await assert.rejects(connect(subtest, node.url.replace("https", "http")).show("photos"), { code: "tls_required" });
+  });
+});
+
+test("a client of a tunnel verifies the members with the CA file", async (t) => {
+  const certs = directory();
+  await cli("cert", "ca", "--dir", certs);
+  await cli("cert", "node", "member.invalid", "127.0.0.1", "--dir", certs, "--name", "node");
+  const caFile = join(certs, "ca.crt");
+  const args = ["--tls-cert", join(certs, "node.crt"), "--tls-key", join(certs, "node.key")];
+  const node = await startNode(t, { args, access: ["--ca-cert", caFile], scheme: "https" });
+  const direct = connect(t, node.url, { caFile });
+  await direct.createSequence("photos");
+  const { cluster, epoch } = await direct.lease("photos");
+  const members = [{ id: 1, api: `member.invalid:${new URL(node.url).port}` }];
+  const sequence = JSON.parse(await node.cli("sequence", "show", "photos", "--json"));
+  // The tunnel grants nothing, so a lease must reach the member.
+  const tunnel = await serve(t, (request, response) => {
+    if (request.url.includes("/leases")) response.destroy();
+    else response.end(JSON.stringify({ ...sequence, cluster, epoch: Number(epoch), node: 1, members }));
+  });
+  t.mock.method(dns, "lookup", (_host, _options, callback) => callback(null, [{ address: "127.0.0.1", family: 4 }]));
+  const address = new URL(tunnel).host;
+
+  await connect(t, address, { caFile: join(certs, "missing.crt") }).createSequence("photos");
+  const client = connect(t, address, { caFile, deadlineMs: 1_000 });
+
+  await waitUntil(async () => {
+    await client.createSequence("photos").catch(() => {});
+    return client.lease("photos").catch(() => false);
   });
 });

@@ -1,6 +1,7 @@
 package highwater;
 
 import highwater.Sizer.Bounds;
+import java.io.IOException;
 import java.net.InetAddress;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -57,8 +58,14 @@ public final class HighwaterClient implements AutoCloseable {
         String url = builder.environment.getOrDefault("HIGHWATER_URL", "http://127.0.0.1:7101");
         boolean hasCredentials = token.secret() != null || caFile != null || builder.sslContext != null;
         nodes = new Nodes(builder.urls == null ? List.of(url) : builder.urls, hasCredentials);
-        boolean usesCaFile = builder.sslContext == null && nodes.configured.stream().anyMatch(Node::usesTls);
-        var trust = new Trust(usesCaFile ? caFile : null, builder.sslContext, builder.timing);
+        var trust = new Trust(builder.sslContext == null ? caFile : null, builder.sslContext, builder.timing);
+        if (nodes.configured.stream().anyMatch(Node::usesTls)) {
+            try {
+                trust.load();
+            } catch (IOException error) {
+                throw new IllegalArgumentException(error.getMessage(), error.getCause());
+            }
+        }
         String variable = builder.environment.getOrDefault("HIGHWATER_CLUSTER_ID", "");
         fence = new Fence(builder.clusterId != null || variable.isEmpty() ? builder.clusterId
                 : Arguments.clusterId(variable, "HIGHWATER_CLUSTER_ID").toLowerCase(Locale.ROOT));

@@ -34,15 +34,24 @@ final class Trust {
         this.file = file;
         this.refreshWait = timing.refreshWait();
         this.loaded = context == null ? null : new Loaded(null, context.getSocketFactory());
+    }
+
+    /** Reads the file in the calling thread, unless a read has succeeded. */
+    void load() throws IOException {
+        if (loaded != null) {
+            return;
+        }
         try {
             reload();
         } catch (IOException | GeneralSecurityException error) {
-            throw new IllegalArgumentException("cannot read PEM certificates from " + file + ": " + error, error);
+            throw new IOException("cannot read PEM certificates from " + file + ": " + error, error);
         }
     }
 
     Socket handshake(Socket plain, Attempt attempt) throws IOException {
         if (file != null) {
+            // A learned member may be the first node with TLS.
+            load();
             // If the check fails, the file may be in the middle of a renewal. The next connection reads it again.
             SharedTask.Run<Void> run = check.start();
             attempt.await(run.result(), run.start() + refreshWait);

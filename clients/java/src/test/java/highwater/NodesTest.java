@@ -5,10 +5,14 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import com.sun.net.httpserver.HttpServer;
 import highwater.HighwaterException.Fenced;
 import highwater.HighwaterException.Overflow;
 import highwater.HighwaterException.Refused;
 import highwater.HighwaterException.Unavailable;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.KeyStore;
@@ -161,6 +165,39 @@ class NodesTest extends Support {
         }
         Files.writeString(other, Files.readString(ca));
         waitUntil(() -> errorOf(() -> wrongCa.lease("photos", 1)) == null);
+    }
+
+    @Test
+    void clientOfATunnelVerifiesTheMembersWithTheCaFile() throws Exception {
+        Path ca = directory.resolve("ca.crt");
+        cli("cert", "ca", "--dir", directory);
+        cli("cert", "node", "member.invalid", "127.0.0.1", "--dir", directory, "--name", "node");
+        Server server = serve("--tls-cert", directory.resolve("node.crt"), "--tls-key", directory.resolve("node.key"));
+        HighwaterClient direct = open(builder("https://" + server.address()).caFile(ca));
+        direct.createSequence("photos");
+        byte[] status = """
+                {"cluster":"%s","epoch":1,"node":1,"members":[{"id":1,"api":"%s"}]}"""
+                .formatted(direct.lease("photos", 1).cluster(), server.address().replace("127.0.0.1", "member.invalid"))
+                .getBytes(StandardCharsets.UTF_8);
+        // The tunnel grants nothing, so a lease must reach the member.
+        HttpServer tunnel = HttpServer.create(new InetSocketAddress("127.0.0.1", 0), 0);
+        tunnel.createContext("/", exchange -> {
+            exchange.sendResponseHeaders(exchange.getRequestURI().getPath().endsWith("/leases") ? 502 : 200, 0);
+            exchange.getResponseBody().write(status);
+            exchange.close();
+        });
+        tunnel.start();
+        afterTest(() -> tunnel.stop(0));
+        var builder = builder("127.0.0.1:" + tunnel.getAddress().getPort());
+        builder.dns = host -> InetAddress.getAllByName("127.0.0.1");
+
+        open(builder.caFile(directory.resolve("missing.crt"))).createSequence("photos");
+        HighwaterClient client = open(builder.caFile(ca).deadline(Duration.ofSeconds(1)));
+
+        waitUntil(() -> errorOf(() -> {
+            client.createSequence("photos");
+            client.lease("photos", 1);
+        }) == null);
     }
 
     @Test
