@@ -160,7 +160,7 @@ fn keys_without_default<'a>(unchecked: impl Iterator<Item = &'a Key>) -> Option<
         ),
         format!(
             "if a key's ids come from a converted sequence or are unique otherwise, {SKIP_TABLE_HINT}; only \
-             if they may repeat, mark the table as in COMMENT ON TABLE {example} IS 'highwater: local';"
+             if all its keys may repeat, mark the table as in COMMENT ON TABLE {example} IS 'highwater: local';"
         ),
     ))
 }

@@ -177,8 +177,8 @@ async fn rehearse(
         {
             Ok(_) => {}
             Err(error) if error.is_dependency() => {
-                let skip = conversion.sequence.group.skip_hint();
-                let hint = format!("remove that dependency, or {skip}");
+                let group = &conversion.sequence.group;
+                let hint = group.repair_or_skip("remove that dependency");
                 problems.push(Finding::new(error.to_string(), hint));
             }
             Err(error) => return Err(error),

@@ -337,10 +337,8 @@ impl Group<'_> {
     }
 
     fn widen_hint(&self) -> String {
-        format!(
-            "widen its keys and sequences, or {}; see docs/operate/shards.md#widen-a-key",
-            self.skip_hint()
-        )
+        let fix = self.repair_or_skip("widen its keys and sequences");
+        format!("{fix}; see docs/operate/shards.md#widen-a-key")
     }
 }
 

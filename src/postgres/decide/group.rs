@@ -206,12 +206,25 @@ impl<'a> Group<'a> {
 
     /// Returns the advice for leaving these keys out. Only its table can name a key without a local sequence.
     pub(crate) fn skip_hint(&self) -> String {
-        let sequences = self.locals().map(|(_, local)| local.sequence.argument());
-        let sequences = Vec::from_iter(sequences.collect::<BTreeSet<_>>());
+        let sequences = Vec::from_iter(self.sequence_arguments());
         if sequences.is_empty() || self.parts.iter().any(|part| !part.converted.is_empty()) {
             return SKIP_TABLE_HINT.to_owned();
         }
         format!("add --skip {}", sequences.join(" --skip "))
+    }
+
+    /// Offers a skip as an alternative to the `repair` of one key, unless several tables have their own
+    /// sequences. A skip would then leave convertible keys counting locally.
+    pub(crate) fn repair_or_skip(&self, repair: &str) -> String {
+        if self.sequence_arguments().len() > 1 {
+            return repair.to_owned();
+        }
+        format!("{repair}, or {}", self.skip_hint())
+    }
+
+    fn sequence_arguments(&self) -> BTreeSet<String> {
+        let sequences = self.locals().map(|(_, local)| local.sequence.argument());
+        sequences.collect()
     }
 
     pub(crate) fn column_max(&self) -> u64 {

@@ -191,10 +191,14 @@ impl<'a> Comparison<'a> {
             Source::LateBound(sequence) => {
                 let what =
                     format!("{key} counts locally, through a default that `convert` cannot switch");
-                let hint = format!(
-                    "run {}; and then `highwater postgres convert`, or mark it as in docs/reference/shards.md#keys",
-                    key.bind_statement(sequence)
-                );
+                let bind = key.bind_statement(sequence);
+                let hint = format!("run {bind}; and then `highwater postgres convert`");
+                // A skip or a mark of the sequence would also leave its convertible keys local.
+                if survey.is_counter(sequence) {
+                    let finding = Finding::new(what, hint).risking(Risk::RepeatedIds);
+                    return self.local_keys.push(finding.on(shard));
+                }
+                let hint = format!("{hint}, or mark it as in docs/reference/shards.md#keys");
                 (sequence, Finding::new(what, hint))
             }
             // The comparison of its shared sequence covers a key with one. No local sequence supplies the others.

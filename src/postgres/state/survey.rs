@@ -241,6 +241,13 @@ impl Survey {
         (self.keys.iter()).filter_map(|key| Some((key, key.shared_sequence()?)))
     }
 
+    /// Returns whether the sequence supplies a key that could be converted.
+    pub(crate) fn is_counter(&self, sequence: &LocalSequence) -> bool {
+        let supplies =
+            |key: &Key| matches!(&key.source, Source::Local(it) if it.oid == sequence.oid);
+        self.keys.iter().any(supplies)
+    }
+
     /// Returns the local sequences that could be converted, each with the keys that it supplies.
     pub(crate) fn counters(&self) -> BTreeMap<&LocalSequence, Vec<&Key>> {
         let mut counters: BTreeMap<_, Vec<_>> = BTreeMap::new();
