@@ -58,6 +58,8 @@ type fence struct {
 	// hasUnknownAttempt is whether a lease with the user's key may have been granted without a response.
 	// A replay may then be this client's own grant, which has raised the mark.
 	hasUnknownAttempt atomic.Bool
+	// keysInFlight has the sequence and the user's key of each running lease.
+	keysInFlight sync.Map
 
 	mu        sync.Mutex
 	current   identity
@@ -71,6 +73,16 @@ func (f *fence) repeat(sequence string) *Error {
 	stored, _ := f.repeats.Load(sequence)
 	err, _ := stored.(*Error)
 	return err
+}
+
+// startKeyedLease records a lease with the user's key until end is called. A retry that overlaps
+// its first call treats that call as an unknown attempt.
+func (f *fence) startKeyedLease(sequence, key string) (end func()) {
+	entry := [2]string{sequence, key}
+	if _, overlaps := f.keysInFlight.LoadOrStore(entry, nil); overlaps {
+		f.hasUnknownAttempt.Store(true)
+	}
+	return func() { f.keysInFlight.Delete(entry) }
 }
 
 // snapshot returns the current cluster and a sequence's history. Either may be the zero value.

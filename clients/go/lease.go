@@ -61,6 +61,8 @@ func (c *Client) requestGrant(ctx context.Context, name string, count uint64, ru
 	_, past := c.fence.snapshot(name)
 	hasOwnKey := rules.key != ""
 	if hasOwnKey {
+		end := c.fence.startKeyedLease(name, rules.key)
+		defer end()
 		rules.onUnknown = func() { c.fence.hasUnknownAttempt.Store(true) }
 	}
 	// A key would force a cached sequence to commit every lease.

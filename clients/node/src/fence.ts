@@ -38,6 +38,8 @@ export class Fence {
    * own grant, which has raised the mark.
    */
   hasUnknownAttempt = false;
+  /** The sequence and the caller's key of each running lease. */
+  readonly #keysInFlight = new Set<string>();
   readonly #sequences = new Map<string, SequenceHistory>();
   /** The error message of each fenced sequence, which is never forgotten. */
   readonly #repeats = new Map<string, string>();
@@ -54,6 +56,18 @@ export class Fence {
   /** The cluster that the client names in its attempts. */
   get expected(): string | undefined {
     return this.pinned ?? this.cluster;
+  }
+
+  /** Runs a lease with the caller's key. A retry that overlaps its first call treats that as an unknown attempt. */
+  async runKeyedLease(sequence: string, key: string, lease: () => Promise<Grant>): Promise<Grant> {
+    const entry = `${sequence} ${key}`;
+    if (this.#keysInFlight.has(entry)) this.hasUnknownAttempt = true;
+    this.#keysInFlight.add(entry);
+    try {
+      return await lease();
+    } finally {
+      this.#keysInFlight.delete(entry);
+    }
   }
 
   history(sequence: string): Readonly<SequenceHistory> | undefined {

@@ -90,7 +90,9 @@ export class Leases {
 
   /** Leases exactly `count` ids. After a discard it starts over once, because a copy may receive the same response. */
   async lease(name: string, count: number, key: string | undefined, limits: Limits): Promise<Grant> {
-    if (key !== undefined) return this.#lease(name, count, { ...limits, key });
+    if (key !== undefined) {
+      return this.#fence.runKeyedLease(name, key, () => this.#lease(name, count, { ...limits, key }));
+    }
     const pending = { name, isDiscarded: false };
     this.#pending.add(pending);
     try {

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import threading
 from collections import OrderedDict
-from collections.abc import Container
+from collections.abc import Container, Iterator
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from . import Fenced, Grant
@@ -72,6 +73,7 @@ class Fence:
         # Whether a lease with the caller's key may have been granted without a response. A replay may then be this
         # client's own grant, which has raised the mark.
         self.has_unknown_attempt = False
+        self._keys_in_flight: dict[tuple[str, str], object] = {}  # each running lease, by its sequence and caller's key
 
     def cluster(self) -> str | None:
         """Returns the id of the pinned or current cluster, or None if the client knows none yet."""
@@ -89,6 +91,17 @@ class Fence:
         """Raises `Fenced` if a grant of the sequence has ever repeated ids."""
         if self.is_fenced(sequence):
             raise Fenced(self._repeats[sequence])
+
+    @contextmanager
+    def keyed_lease(self, sequence: str, key: str) -> Iterator[None]:
+        """Encloses a lease with the caller's key. A retry that overlaps its first call makes that an unknown attempt."""
+        lease = object()
+        if self._keys_in_flight.setdefault((sequence, key), lease) is not lease:
+            self.has_unknown_attempt = True
+        try:
+            yield
+        finally:
+            self._keys_in_flight.pop((sequence, key), None)
 
     def is_cached(self, sequence: str) -> bool:
         history = self._histories.get(sequence)

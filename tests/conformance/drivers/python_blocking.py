@@ -1,5 +1,6 @@
 """The driver of `highwater.Client`."""
 
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import highwater
@@ -34,6 +35,9 @@ class Driver:
     def lease(self, count, key):
         grant = self.client.lease(self.name, count, key=key)
         return {"first": str(grant.first), "last": str(grant.last)}
+
+    def start_lease(self, count, key):
+        ThreadPoolExecutor(1).submit(self.lease, count, key)
 
     def advance(self, to):
         return {"changed": self.client.advance(self.name, int(to))["changed"]}

@@ -142,7 +142,12 @@ impl Client {
             _ if known.cached => post(Effect::Cached),
             _ => post(Effect::Keyed).with_key(IdempotencyKey::random()),
         };
-        let has_callers_key = matches!(purpose, Purpose::Keyed(_));
+        // It stays in flight until the fence has checked its grant.
+        let mut keyed = match purpose {
+            Purpose::Keyed(key) => Some(self.shared().fence.start_keyed_lease(sequence, key)),
+            Purpose::Range | Purpose::Refill { .. } => None,
+        };
+        let has_callers_key = keyed.is_some();
         let (request, previous_highest) = match purpose {
             // The fence may have forgotten the sequence of an idle handle.
             Purpose::Refill {
@@ -155,12 +160,9 @@ impl Client {
             }
             Purpose::Range | Purpose::Keyed(_) => (request, known.highest),
         };
-        let keyed = has_callers_key.then(|| self.shared().fence.start_keyed_lease());
         let response = self.call(request).await;
-        if let Some(mut keyed) = keyed
-            && !has_unknown_attempt(&response)
-        {
-            keyed.settle();
+        if let Some(keyed) = &mut keyed {
+            keyed.settle(has_unknown_attempt(&response));
         }
         let response = response.map_err(|mut error| {
             // A cluster never forgets a name, so this response comes from another cluster.

@@ -12,14 +12,14 @@
 //! rejected grant raises the cluster's mark, so a later lease would soon pass with ids that other
 //! workers hold.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, RwLock};
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
-use highwater_common::wire::GrantBody;
+use highwater_common::wire::{GrantBody, IdempotencyKey};
 
 use crate::types::LOG_TARGET;
 use crate::types::error::{ClientError, FenceReason};
@@ -65,6 +65,8 @@ pub(crate) struct Fence {
     /// Whether a lease with the caller's key may have been granted without a response. A replay may
     /// then be this client's own grant, which has raised the mark.
     has_unknown_attempt: AtomicBool,
+    /// The sequence and the caller's key of each running lease.
+    keys_in_flight: Mutex<HashSet<(SequenceName, IdempotencyKey)>>,
     seen: Mutex<FenceState>,
     /// The error of each fenced sequence, which is never forgotten. It has its own lock, so that a
     /// forked child can copy it while other threads read it. The lock order is `seen`, `fenced`.
@@ -72,20 +74,27 @@ pub(crate) struct Fence {
 }
 
 /// A lease with the caller's key. If it is dropped unsettled, an attempt has an unknown outcome.
-pub(crate) struct KeyedLease<'a>(Option<&'a Fence>);
+pub(crate) struct KeyedLease<'a> {
+    fence: &'a Fence,
+    entry: (SequenceName, IdempotencyKey),
+    is_settled: bool,
+}
 
 impl KeyedLease<'_> {
-    /// Records that no attempt was granted without a response.
-    pub(crate) fn settle(&mut self) {
-        self.0 = None;
+    /// Records whether an attempt may have been granted without a response.
+    pub(crate) fn settle(&mut self, has_unknown_attempt: bool) {
+        self.is_settled = true;
+        if has_unknown_attempt {
+            self.fence.has_unknown_attempt.store(true, Ordering::SeqCst);
+        }
     }
 }
 
 impl Drop for KeyedLease<'_> {
     fn drop(&mut self) {
-        if let Some(fence) = self.0 {
-            fence.has_unknown_attempt.store(true, Ordering::SeqCst);
-        }
+        self.settle(!self.is_settled);
+        let mut keys = self.fence.keys_in_flight.lock().ignore_poison();
+        keys.remove(&self.entry);
     }
 }
 
@@ -150,6 +159,7 @@ impl Fence {
             pinned: self.pinned.clone(),
             after_repeat: self.after_repeat,
             has_unknown_attempt: self.has_unknown_attempt.load(Ordering::SeqCst).into(),
+            keys_in_flight: Mutex::default(),
             seen: Mutex::new(seen.unwrap_or_default()),
             fenced: RwLock::new(fenced.unwrap_or_default()),
         }
@@ -164,8 +174,22 @@ impl Fence {
         fenced.get(sequence).cloned().map_or(Ok(()), Err)
     }
 
-    pub(crate) fn start_keyed_lease(&self) -> KeyedLease<'_> {
-        KeyedLease(Some(self))
+    /// A retry that overlaps its first call treats that call as an unknown attempt.
+    pub(crate) fn start_keyed_lease(
+        &self,
+        sequence: &SequenceName,
+        key: &IdempotencyKey,
+    ) -> KeyedLease<'_> {
+        let entry = (sequence.clone(), key.clone());
+        let mut keys = self.keys_in_flight.lock().ignore_poison();
+        if !keys.insert(entry.clone()) {
+            self.has_unknown_attempt.store(true, Ordering::SeqCst);
+        }
+        KeyedLease {
+            fence: self,
+            entry,
+            is_settled: false,
+        }
     }
 
     pub(crate) fn pinned(&self) -> Option<&str> {

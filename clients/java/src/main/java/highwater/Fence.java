@@ -2,8 +2,11 @@ package highwater;
 
 import highwater.HighwaterException.Fenced;
 import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Map;
+import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.function.Supplier;
 
 /**
  * Rejects grants that contradict earlier ones. They come from a cluster that was restored with too small an advance,
@@ -37,6 +40,8 @@ final class Fence {
      * client's own grant, which has raised the mark.
      */
     private volatile boolean hasUnknownAttempt;
+    /** The sequence and the caller's key of each running lease. */
+    private final Set<List<String>> keysInFlight = ConcurrentHashMap.newKeySet();
     private String currentCluster;
     private long currentEpoch;
 
@@ -116,6 +121,19 @@ final class Fence {
      */
     void acceptReplay(Grant grant) {
         admit(grant, NO_ID, true);
+    }
+
+    /** Runs a lease with the caller's key. A retry that overlaps its first call treats that as an unknown attempt. */
+    Grant runKeyedLease(String sequence, String key, Supplier<Grant> lease) {
+        List<String> entry = List.of(sequence, key);
+        if (!keysInFlight.add(entry)) {
+            hasUnknownAttempt = true;
+        }
+        try {
+            return lease.get();
+        } finally {
+            keysInFlight.remove(entry);
+        }
     }
 
     /** Records the attempts of a lease with the caller's key. */

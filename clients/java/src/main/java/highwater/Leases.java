@@ -47,7 +47,10 @@ final class Leases {
 
     /** Leases exactly {@code count} ids. The caller's {@code key} may be null. */
     Grant lease(String name, int count, String key, long until) {
-        Grant grant = lease(new Call(request(name, count, key, Purpose.RANGE), until), name, count, key != null);
+        var call = new Call(request(name, count, key, Purpose.RANGE), until);
+        Grant grant = key == null
+                ? lease(call, name, count, false)
+                : fence.runKeyedLease(name, key, () -> lease(call, name, count, true));
         if (grant.count() < count) {
             throw new Overflow(name);
         }
