@@ -65,6 +65,16 @@ pub(crate) struct Local<'a> {
 }
 
 impl Local<'_> {
+    /// Returns the advice for keeping this sequence, which names every key that it affects.
+    pub(crate) fn mark_hint(&self) -> String {
+        let keys: BTreeSet<_> = self.keys.iter().map(ToString::to_string).collect();
+        let keys = Vec::from_iter(keys).join(" and ");
+        format!(
+            "to keep {keys} local, run {}",
+            self.sequence.mark_statement()
+        )
+    }
+
     /// Returns the keys whose defaults call the sequence.
     pub(crate) fn keys_with_default(&self) -> impl Iterator<Item = KeyPath> {
         let keys = self.keys.iter().filter(|key| key.binding != Binding::Name);
@@ -206,25 +216,21 @@ impl<'a> Group<'a> {
 
     /// Returns the advice for leaving these keys out. Only its table can name a key without a local sequence.
     pub(crate) fn skip_hint(&self) -> String {
-        let sequences = Vec::from_iter(self.sequence_arguments());
+        let sequences = self.locals().map(|(_, local)| local.sequence.argument());
+        let sequences = Vec::from_iter(sequences.collect::<BTreeSet<_>>());
         if sequences.is_empty() || self.parts.iter().any(|part| !part.converted.is_empty()) {
             return SKIP_TABLE_HINT.to_owned();
         }
         format!("add --skip {}", sequences.join(" --skip "))
     }
 
-    /// Offers a skip as an alternative to the `repair` of one key, unless several tables have their own
-    /// sequences. A skip would then leave convertible keys counting locally.
+    /// Offers a skip as an alternative to the `repair` of a key, unless other keys share its sequence.
+    /// A skip would leave those counting locally too.
     pub(crate) fn repair_or_skip(&self, repair: &str) -> String {
-        if self.sequence_arguments().len() > 1 {
+        if self.keys().map(Key::path).collect::<BTreeSet<_>>().len() > 1 {
             return repair.to_owned();
         }
         format!("{repair}, or {}", self.skip_hint())
-    }
-
-    fn sequence_arguments(&self) -> BTreeSet<String> {
-        let sequences = self.locals().map(|(_, local)| local.sequence.argument());
-        sequences.collect()
     }
 
     pub(crate) fn column_max(&self) -> u64 {

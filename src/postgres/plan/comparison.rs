@@ -397,7 +397,7 @@ impl PlannedSequence<'_> {
             differences.push(
                 Finding::new(
                     format!("{key} was converted to {name}, but has no default"),
-                    format!("{CONVERT_HINT}, or mark its table as local; see {REPAIR}"),
+                    format!("{CONVERT_HINT}, or mark its table as local if that has no other key; see {REPAIR}"),
                 )
                 .caused_by("lost default", key),
             );

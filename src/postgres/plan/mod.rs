@@ -282,9 +282,7 @@ async fn sequence_uses(shard: &Shard, switched: &[&Local<'_>]) -> Result<Vec<Fin
         sequence: String,
         object: String,
     }
-    let own = switched
-        .iter()
-        .map(|it| (&it.sequence.relation, it.sequence));
+    let own = switched.iter().map(|it| (&it.sequence.relation, it));
     let own: BTreeMap<_, _> = own.collect();
     if own.is_empty() {
         return Ok(Vec::new());

@@ -125,8 +125,14 @@ impl LocalSequence {
 
     /// Returns the advice for a key that should keep this sequence.
     pub(crate) fn mark_hint(&self) -> String {
-        let relation = &self.relation;
-        format!("to keep it local, run COMMENT ON SEQUENCE {relation} IS 'highwater: local';")
+        format!("to keep it local, run {}", self.mark_statement())
+    }
+
+    pub(crate) fn mark_statement(&self) -> String {
+        format!(
+            "COMMENT ON SEQUENCE {} IS 'highwater: local';",
+            self.relation
+        )
     }
 }
 

@@ -95,7 +95,7 @@ class Installation(Reports):
     def test_removed_default_passes_check_and_stays_removed_once_its_table_is_marked(self):
         (shard,) = self.shards_without_default(1)
         (problem,) = self.problems(shard)
-        self.assertIn("mark its table as local", problem["hint"])
+        self.assertIn("mark its table as local if that has no other key", problem["hint"])
 
         shard.run("COMMENT ON TABLE photos IS 'highwater: local'")
 
