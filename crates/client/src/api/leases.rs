@@ -142,7 +142,7 @@ impl Client {
             _ if known.cached => post(Effect::Cached),
             _ => post(Effect::Keyed).with_key(IdempotencyKey::random()),
         };
-        // It stays in flight until the fence has checked its grant.
+        // A settled lease stays in flight until the fence has checked its grant.
         let mut keyed = match purpose {
             Purpose::Keyed(key) => Some(self.shared().fence.start_keyed_lease(sequence, key)),
             Purpose::Range | Purpose::Refill { .. } => None,
@@ -161,8 +161,10 @@ impl Client {
             Purpose::Range | Purpose::Keyed(_) => (request, known.highest),
         };
         let response = self.call(request).await;
-        if let Some(keyed) = &mut keyed {
-            keyed.settle(has_unknown_attempt(&response));
+        if has_unknown_attempt(&response) {
+            drop(keyed);
+        } else if let Some(keyed) = &mut keyed {
+            keyed.settle();
         }
         let response = response.map_err(|mut error| {
             // A cluster never forgets a name, so this response comes from another cluster.

@@ -12,7 +12,7 @@
 //! rejected grant raises the cluster's mark, so a later lease would soon pass with ids that other
 //! workers hold.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, RwLock};
@@ -66,7 +66,7 @@ pub(crate) struct Fence {
     /// then be this client's own grant, which has raised the mark.
     has_unknown_attempt: AtomicBool,
     /// The sequence and the caller's key of each running lease.
-    keys_in_flight: Mutex<HashSet<(SequenceName, IdempotencyKey)>>,
+    keys_in_flight: Mutex<BTreeSet<(SequenceName, String)>>,
     seen: Mutex<FenceState>,
     /// The error of each fenced sequence, which is never forgotten. It has its own lock, so that a
     /// forked child can copy it while other threads read it. The lock order is `seen`, `fenced`.
@@ -76,23 +76,22 @@ pub(crate) struct Fence {
 /// A lease with the caller's key. If it is dropped unsettled, an attempt has an unknown outcome.
 pub(crate) struct KeyedLease<'a> {
     fence: &'a Fence,
-    entry: (SequenceName, IdempotencyKey),
+    entry: (SequenceName, String),
     is_settled: bool,
 }
 
 impl KeyedLease<'_> {
-    /// Records whether an attempt may have been granted without a response.
-    pub(crate) fn settle(&mut self, has_unknown_attempt: bool) {
+    /// Records that no attempt was granted without a response.
+    pub(crate) fn settle(&mut self) {
         self.is_settled = true;
-        if has_unknown_attempt {
-            self.fence.has_unknown_attempt.store(true, Ordering::SeqCst);
-        }
     }
 }
 
 impl Drop for KeyedLease<'_> {
     fn drop(&mut self) {
-        self.settle(!self.is_settled);
+        if !self.is_settled {
+            self.fence.has_unknown_attempt.store(true, Ordering::SeqCst);
+        }
         let mut keys = self.fence.keys_in_flight.lock().ignore_poison();
         keys.remove(&self.entry);
     }
@@ -180,7 +179,7 @@ impl Fence {
         sequence: &SequenceName,
         key: &IdempotencyKey,
     ) -> KeyedLease<'_> {
-        let entry = (sequence.clone(), key.clone());
+        let entry = (sequence.clone(), key.as_str().to_owned());
         let mut keys = self.keys_in_flight.lock().ignore_poison();
         if !keys.insert(entry.clone()) {
             self.has_unknown_attempt.store(true, Ordering::SeqCst);
