@@ -62,7 +62,7 @@ func TestHarmlessLowerGrantsDoNotFenceTheSequence(t *testing.T) {
 	lease := func() (Grant, error) { return client.LeaseWithKey(background, "photos", 1, "order-17") }
 	overtaken := start(lease)
 	overtakenRequest := receive(t, leases)
-	overtaking := start(lease)
+	overtaking := start(func() (Grant, error) { return client.LeaseWithKey(background, "photos", 1, "order-18") })
 	receive(t, leases).grant(2, 1)
 	must(overtaking())
 	overtakenRequest.grant(1, 1)
