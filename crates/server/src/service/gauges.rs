@@ -1,8 +1,6 @@
 //! The node's counters and current gauges for `/metrics`. They are available in every node
 //! state, including startup, and always have the same metric names.
 
-use std::sync::Arc;
-
 use highwater_common::wire::{HealthBody, HealthVerdict};
 
 use super::headroom::{self, Headroom, Overview};
@@ -28,7 +26,7 @@ impl ServiceHandle {
         let service = service.as_deref();
         let overview = match service {
             Some(service) => service.headroom_monitor.overview().await,
-            None => Arc::default(),
+            None => Overview::default(),
         };
         bulk::turn(LINES).await;
         if let Some(service) = service {

@@ -1,8 +1,8 @@
 //! Sequence headroom: how many values remain and when they will run out. It feeds sequence
 //! responses, metrics and the leader's warnings.
 //!
-//! Usage rates come from the store's `RateTracker`. The scan of all sequences runs on demand and is
-//! cached, because scanning a million sequences takes a large fraction of a second.
+//! Usage rates come from the store's `RateTracker`. The scan of all sequences runs on demand and its
+//! selection is cached, because scanning a million sequences takes a large fraction of a second.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -152,11 +152,7 @@ impl Overview {
             .into_iter()
             .flat_map(Top::names)
             .chain(closest.names());
-        let reported = names.filter_map(|name| {
-            let headroom = Headroom::of(&name, &table.get(&name)?, rates, now_ms);
-            Some((name, headroom))
-        });
-        let reported: BTreeMap<_, _> = reported.collect();
+        let reported = read_headroom(names, table, rates, now_ms);
         let reported_rates = reported
             .values()
             .filter_map(|headroom| headroom.ids_per_second);
@@ -166,6 +162,30 @@ impl Overview {
             reported,
         }
     }
+
+    /// Returns the same selection with the values that `table` has now. A cached mark would look
+    /// like a rollback after a restart, when the scan can precede the last log entries.
+    fn refreshed(&self, table: &Table, rates: Option<&Rates>, now_ms: u64) -> Self {
+        Self {
+            reported: read_headroom(self.reported.keys().cloned(), table, rates, now_ms),
+            ..*self
+        }
+    }
+}
+
+/// Returns the headroom of each named sequence that exists and is not retired.
+fn read_headroom(
+    names: impl Iterator<Item = SequenceName>,
+    table: &Table,
+    rates: Option<&Rates>,
+    now_ms: u64,
+) -> BTreeMap<SequenceName, Headroom> {
+    let found = names.filter_map(|name| {
+        let sequence = table.get(&name).filter(|sequence| !sequence.retired)?;
+        let headroom = Headroom::of(&name, &sequence, rates, now_ms);
+        Some((name, headroom))
+    });
+    found.collect()
 }
 
 /// The names with the highest scores. Of equal scores, the earlier one stays.
@@ -228,8 +248,16 @@ impl HeadroomMonitor {
         self.rate_tracker.rates()
     }
 
+    /// Returns the current headroom of the sequences that the last scan selected.
+    pub(crate) async fn overview(&self) -> Overview {
+        let scan = self.scan().await;
+        let table = self.consensus.tables().table();
+        let now_ms = self.consensus.clock.estimate();
+        scan.refreshed(&table, self.rates().as_ref(), now_ms)
+    }
+
     /// Returns the cached scan if it is still valid, and otherwise scans all sequences.
-    pub(crate) async fn overview(&self) -> Arc<Overview> {
+    async fn scan(&self) -> Arc<Overview> {
         let requested = Instant::now();
         // Concurrent callers wait here, and share one scan.
         let mut last = self.last.lock().await;
@@ -471,6 +499,27 @@ mod tests {
         assert!(fullest.into_iter().all(|high| reported.contains(&high)));
         assert!(overview.reported.len() <= 2 * REPORTED_MAX);
         assert_eq!(overview.reported.len() + overview.others, 100);
+    }
+
+    #[test]
+    fn cached_scan_reports_current_marks_and_omits_a_sequence_retired_since() {
+        let name = |name: &str| name.parse::<SequenceName>().unwrap();
+        let mut table = Table::default();
+        table.restore(name("granting"), used(29));
+        table.restore(name("retired"), used(50));
+        let scan = Overview::of(&table, None, 0);
+        let mut later = Table::default();
+        later.restore(name("granting"), used(30));
+        let retired = Sequence {
+            retired: true,
+            ..used(50)
+        };
+        later.restore(name("retired"), retired);
+
+        let reported = scan.refreshed(&later, None, 0).reported;
+
+        let marks = reported.iter().map(|(name, one)| (name.as_str(), one.high));
+        assert_eq!(marks.collect::<Vec<_>>(), [("granting", Some(30))]);
     }
 
     #[test]
