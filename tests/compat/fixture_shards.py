@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 from typing import NamedTuple
 
@@ -78,10 +79,59 @@ NATIVE_SCHEMA = """
 """
 PARCELS = "INSERT INTO parcels SELECT nextval('parcels_seq') FROM generate_series(1, 10)"
 
+# The shards of a third application, which has run a migration since its `convert`.
+BANDED_SHARDS = ["banded1", "banded2"]
+CARTS = "shop.carts_id_seq"
+BANDED_SCHEMA = """
+    GRANT CREATE ON SCHEMA public TO migrator;
+    SET ROLE migrator;
+    ALTER DEFAULT PRIVILEGES GRANT SELECT, INSERT ON TABLES TO writers;
+    ALTER DEFAULT PRIVILEGES GRANT USAGE ON SEQUENCES TO writers;
+    CREATE TABLE carts (id bigserial PRIMARY KEY);
+"""
+# `drafts` enters the band before the dump, and `wishes` after it. `kinds` has the trigger, but gets no band.
+MIGRATION = """
+    SET ROLE migrator;
+    CREATE TABLE drafts (id bigserial PRIMARY KEY);
+    CREATE TABLE wishes (id integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY);
+    CREATE TABLE kinds (id serial PRIMARY KEY);
+    COMMENT ON TABLE kinds IS 'highwater: local';
+"""
+USE_UP_BUFFER = f"SELECT count(highwater.next_id('{CARTS}')) FROM generate_series(1, 10000000)"
+
 
 def insert_rows(server: PostgresServer, database: str, tables: list[str]) -> None:
     inserts = "".join(f"INSERT INTO {table} SELECT FROM generate_series(1, 10);" for table in tables)
     server.psql(database, f"SET ROLE app; {inserts}")
+
+
+def dump_buffered_shards(node: Cluster, server: PostgresServer) -> dict[str, str]:
+    """Returns the dumps of two shards with buffers and of a detached copy."""
+    server.create("shard", SCHEMA)
+    server.create("scripted_shard", SCHEMA + FIRST_SCRIPT.read_text())
+    for shard in SHARDS:
+        insert_rows(server, shard, ["photos", "events", "albums", "wide", "jobs"])
+
+    convert = f"postgres convert {' '.join(SHARDS)} --yes"
+    node.run(
+        f"{convert} --table events --max-age 1s --listener {LISTENER}",
+        f"{convert} --table albums --sequence shared:albums --reserve 1h",
+        "sequence create notes",
+    )
+    # A default whose sequence already exists gets no buffer.
+    for shard in SHARDS:
+        server.psql(shard, "ALTER TABLE notes ALTER id SET DEFAULT highwater.next_id('notes')")
+    node.run(convert, f"postgres check {' '.join(SHARDS)}")
+
+    files = {}
+    for shard in SHARDS:
+        insert_rows(server, shard, [key.table for key in KEYS])
+        files[f"{shard}.sql"] = server.dump(shard)
+    server.create("detached", files["shard.sql"])
+    node.highwater.json("postgres detach detached --yes")
+    insert_rows(server, "detached", [key.table for key in KEYS])
+    files["detached.sql"] = server.dump("detached")
+    return files
 
 
 def dump_native_shards(node: Cluster, server: PostgresServer) -> dict[str, str]:
@@ -108,43 +158,47 @@ def dump_native_shards(node: Cluster, server: PostgresServer) -> dict[str, str]:
     return {f"{shard}.sql": server.dump(shard) for shard in NATIVE_SHARDS}
 
 
-def write_shards(highwater: Highwater) -> None:
-    """Writes the dumps of four shards and of a detached copy, their roles, their keys and the directory of their node.
+def dump_banded_shards(node: Cluster, options: str, server: PostgresServer) -> dict[str, str]:
+    """Returns the dumps of two shards with new tables. The node must be stopped, because this rolls back its disk.
 
-    Two shards have buffers, which still have unused ids. The other two have native ranges.
+    The node forgets the latest ranges of `carts`. The first shard has seen that, so its buffer is stopped.
+    """
+    data = node.highwater.directory / "node"
+    snapshot = data.with_name("snapshot")
+    with node.running_alone(options):
+        for shard in BANDED_SHARDS:
+            server.create(shard, BANDED_SCHEMA)
+        node.run(f"postgres convert {' '.join(BANDED_SHARDS)} --prefix shop. --listener {LISTENER} --yes")
+    shutil.copytree(data, snapshot)
+    with node.running_alone(options):
+        for shard in BANDED_SHARDS:
+            server.psql(shard, f"CALL highwater.discard(); {MIGRATION}")
+            insert_rows(server, shard, ["carts", "drafts", "kinds"])
+    shutil.rmtree(data)
+    snapshot.rename(data)
+    with node.running_alone(options):
+        error = server.run("psql", "-X", BANDED_SHARDS[0], script=USE_UP_BUFFER).stderr
+        assert "accepts no range until the recovery has run" in error, error
+    return {f"{shard}.sql": server.dump(shard) for shard in BANDED_SHARDS}
+
+
+def write_shards(highwater: Highwater) -> None:
+    """Writes the dumps of six shards and of a detached copy, their roles, their keys and the directory of their node.
+
+    Two shards have buffers, which still have unused ids. Two have native ranges, and two have tables in their bands.
     """
     node = Cluster(highwater)
     highwater.json("token generate --out admin.token")
     highwater.env["HIGHWATER_TOKEN_FILE"] = "admin.token"
     options = f"--data-dir node --admin-token-file admin.token --postgres-listen {LISTENER}"
-    with running_postgres(POSTGRES_HOST) as server, node.running_alone(options):
+    keys = json.dumps([key._asdict() for key in KEYS], indent=1)
+    files = {"roles.sql": ROLES, "record-shard.sql": RECORD_SHARD, "keys.json": keys}
+    with running_postgres(POSTGRES_HOST) as server:
         highwater.env |= server.variables
         server.psql("postgres", ROLES)
-        server.create("shard", SCHEMA)
-        server.create("scripted_shard", SCHEMA + FIRST_SCRIPT.read_text())
-        for shard in SHARDS:
-            insert_rows(server, shard, ["photos", "events", "albums", "wide", "jobs"])
-
-        convert = f"postgres convert {' '.join(SHARDS)} --yes"
-        node.run(
-            f"{convert} --table events --max-age 1s --listener {LISTENER}",
-            f"{convert} --table albums --sequence shared:albums --reserve 1h",
-            "sequence create notes",
-        )
-        # A default whose sequence already exists gets no buffer.
-        for shard in SHARDS:
-            server.psql(shard, "ALTER TABLE notes ALTER id SET DEFAULT highwater.next_id('notes')")
-        node.run(convert, f"postgres check {' '.join(SHARDS)}")
-
-        files = {"roles.sql": ROLES, "record-shard.sql": RECORD_SHARD}
-        for shard in SHARDS:
-            insert_rows(server, shard, [key.table for key in KEYS])
-            files[f"{shard}.sql"] = server.dump(shard)
-        server.create("detached", files["shard.sql"])
-        highwater.json("postgres detach detached --yes")
-        insert_rows(server, "detached", [key.table for key in KEYS])
-        files["detached.sql"] = server.dump("detached")
-        files["keys.json"] = json.dumps([key._asdict() for key in KEYS], indent=1)
-        files |= dump_native_shards(node, server)
+        with node.running_alone(options):
+            files |= dump_buffered_shards(node, server)
+            files |= dump_native_shards(node, server)
+        files |= dump_banded_shards(node, options, server)
     for name, text in files.items():
         (highwater.directory / name).write_text(text)

@@ -164,6 +164,7 @@ REQUESTS: list[tuple[str, str, Any]] = [
     ("POST", "/v1/sequences/h/advance?purpose=skip", {"to": 51}),
     ("POST", "/v1/sequences/h/advance?purpose=grant", {"to": 52}),
     ("POST", "/v1/sequences", [{"sequence": "h", "at_least": 60}]),
+    ("POST", "/v1/sequences?rounding=none", [{"sequence": "h", "at_least": 61}]),
     ("DELETE", "/v1/sequences/h", None),
     ("PUT", "/v1/tokens/h", {"hash": "0" * 64, "scopes": ["read"]}),
     *[("GET", f"/v1/{path}", None) for path in ("sequences/p", "sequences", "cluster", "cluster/members", "backup")],

@@ -46,6 +46,14 @@ ROW_MARKS = {
     "tickets": 120,
     "public.orders:qualified": 130,
 }
+# These rows fail until they are imported with the marks of their fallbacks, because their tables have other rows.
+FALLBACK_MARKS = {
+    "invoices:bare": 20,
+    "invoices:written": 30,
+    "invoices:othercase": 40,
+    "invoices:shared": 70,
+    "orders:shared": 70,
+}
 # The table, the condition and the next id of each row, in the order of the updates. None is error 1146.
 ROWS = [
     ("invoices", "shop = 'Acme'", 6),
@@ -58,7 +66,7 @@ ROWS = [
     ("invoices", "shop = 'keyahead'", 56),
     ("invoices", "shop = 'rowahead'", 66),
     ("invoices", "shop = 'shared'", 71),
-    ("orders", "shop = 'shared'", 72),
+    ("orders", "shop = 'shared'", 71),
     ("invoices", "shop = 'separated'", 86),
     ("orders", "shop = 'separated'", 91),
     ("invoices", "shop = 'retired'", None),
@@ -143,15 +151,20 @@ def write_counter_rows(highwater: Highwater) -> list[Any]:
     def update(table: str, row: str, count: int = 1) -> str:
         return f"UPDATE {table} SET n = LAST_INSERT_ID(n + {count}) WHERE {row}"
 
+    def import_marks(marks: dict[str, int]) -> None:
+        lines = "".join(f"{name},{mark}\n" for name, mark in marks.items())
+        (highwater.directory / "marks.csv").write_text(f"sequence,at_least\n{lines}")
+        node.run("sequence import marks.csv")
+
     with node.running_alone(f"--data-dir rows {options}"), connect(MYSQL_ADDRESS, Mysql) as mysql:
-        marks = "".join(f"{name},{mark}\n" for name, mark in ROW_MARKS.items())
-        (highwater.directory / "marks.csv").write_text(f"sequence,at_least\n{marks}")
-        node.run("sequence import marks.csv", "sequence retire separated", "sequence retire retired")
+        import_marks(ROW_MARKS)
+        node.run("sequence retire separated", "sequence retire retired")
         mysql.call(update("invoices", "shop = 'Acme'", 5))
         mysql.call(update("invoices", "shop_id = 7", 2))
     rows: list[dict[str, Any]] = [{"update": update(table, row), "id": next_id} for table, row, next_id in ROWS]
     shutil.copytree(highwater.directory / "rows", highwater.directory / "rows-copy")
     with node.running_alone(f"--data-dir rows-copy {options}"), connect(MYSQL_ADDRESS, Mysql) as mysql:
+        import_marks(FALLBACK_MARKS)
         for row in rows:
             if "keyahead" in row["update"]:
                 # The row has a name conflict, because its own sequence is behind the sequence `keyahead`.

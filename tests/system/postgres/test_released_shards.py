@@ -30,6 +30,9 @@ ORDERS_RANGE_SIZE = 50_000
 # Since release 0.9.0, the server of the fixture has had this address, and `items` has had a chosen size.
 POSTGRES_HOST = "127.0.0.1"
 ITEMS_RANGE_SIZE = 30_000_000
+# These shards have new tables, and the buffer of `carts` is stopped on the first.
+BANDED_DUMPS = ["banded1.sql", "banded2.sql"]
+LOWEST_BAND = 100_000
 STAND_IN = ROOT / "clients/postgres/stand_in.sql"
 CONFLICT = 4
 CHECK_FAILED = 10
@@ -100,7 +103,7 @@ class Database:
 
 
 def native_sequences(record):
-    return record.get("sequence", {}).get("locals", [])
+    return [local for local in record.get("sequence", {}).get("locals", []) if local["range"]]
 
 
 def adopt_location(record, admin):
@@ -710,9 +713,60 @@ class AddressedShards(RecordedShards):
             self.assertAlmostEqual(last - first, ITEMS_RANGE_SIZE, delta=10)
 
 
+class BandedShards(AddressedShards):
+    """Adds the cases for the bands and the stopped buffers that shards have since release 0.11.0."""
+
+    def restore_banded_shards(self):
+        shards = [self.restore(dump) for dump in BANDED_DUMPS]
+        for shard, other in zip(shards, reversed(shards)):
+            shard.run((self.files / "record-shard.sql").read_text(), "postgres")
+            shard.edit_records(adopt_location)
+            shard.record_addresses(other)
+        return shards
+
+    def test_new_tables_keep_their_bands(self):
+        for upgrade in (self.keep, self.run_script):
+            with self.subTest(upgrade.__name__):
+                shards = self.restore_banded_shards()
+
+                upgrade(*shards)
+
+                for table in ("drafts", "wishes"):
+                    for shard in shards:
+                        shard.insert(table, 30)
+                    ids = [id for shard in shards for id in shard.run(f"SELECT id FROM {table}")]
+                    self.assert_distinct(ids)
+                    self.assertGreater(min(ids), LOWEST_BAND)
+                self.assertEqual([shard.insert("kinds") for shard in shards], [[11], [11]])
+
+    def test_buffer_stays_stopped_until_the_recovery_which_keeps_the_bands(self):
+        shards = self.restore_banded_shards()
+        bands = [shard.run("SELECT highwater.band()") for shard in shards]
+        for upgrade in (self.keep, self.run_script):
+            upgrade(*shards)
+            self.assert_fails_with("55000", shards[0], "INSERT INTO carts DEFAULT VALUES")
+        problems = self.call("postgres", "check", *shards, code=CHECK_FAILED)["problems"]
+        self.assertIn("convert --margin N", str(problems))
+        self.call("postgres", "convert", *shards, "--yes", code=CONFLICT)
+
+        self.convert(*shards, "--margin", 1_000_000)
+
+        self.call("postgres", "check", *shards)
+        for table in ("carts", "drafts", "wishes"):
+            stored = [id for shard in shards for id in shard.run(f"SELECT id FROM {table}")]
+            ids = [id for shard in shards for id in shard.insert(table, 30)]
+            self.assert_distinct(stored + ids)
+            self.assertGreater(min(ids), max(stored, default=0), table)
+        self.assertEqual([shard.insert("kinds") for shard in shards], [[11], [11]])
+        self.assertEqual([shard.run("SELECT highwater.band()") for shard in shards], bands)
+
+
 def cases_for(archive):
     release = archive.parent.name
-    cases = {"0.7.0": ReleasedShards, "0.8.0": RecordedShards}.get(release, AddressedShards)
+    earlier = {"0.7.0": ReleasedShards, "0.8.0": RecordedShards} | dict.fromkeys(
+        ["0.9.0", "0.10.0", "0.10.1"], AddressedShards
+    )
+    cases = earlier.get(release, BandedShards)
     return type(f"Release {release}", (cases,), {"ARCHIVE": archive})
 
 

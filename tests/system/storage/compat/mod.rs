@@ -42,7 +42,7 @@ fn releases_since(first: &str) -> Vec<String> {
 }
 
 /// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
-/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.10.1. All have later entries in sled, and the last
+/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.11.0. All have later entries in sled, and the last
 /// ones only in the journal. The nodes dial their recorded addresses, so the test runs in a private
 /// network.
 #[tokio::test]
@@ -245,9 +245,9 @@ async fn counter_rows_return_their_next_ids_under_each_name() {
                 let import = ["sequence", "import", "-", "--url", &url];
                 let list = format!("sequence,at_least\n{own},{mark}");
                 assert_eq!(highwater_with_stdin(&import, &list).exit, 0, "{error}");
-                // The row `invoices:shared` has not taken an id from the fallback of this row.
+                // Before release 0.11.0, the row `invoices:shared` took this id from their fallback.
                 if own == "orders:shared" {
-                    expected = expected.map(|id| id - 1);
+                    expected = Some(71);
                 }
                 output = update().await;
             }
