@@ -8,6 +8,8 @@ mod deployment;
 #[cfg(test)]
 mod docs;
 #[cfg(test)]
+mod histories;
+#[cfg(test)]
 mod mysql;
 #[cfg(test)]
 mod network;

@@ -116,6 +116,18 @@ pub(crate) async fn assert_unittest_passes(folder: &Path, tests: &str, variables
     assert!(!report.contains("Ran 0 tests"), "{report}");
 }
 
+/// Runs a script of a folder against the binary under test. The script must limit its own time.
+pub(crate) async fn assert_script_passes(folder: &Path, arguments: &[&str]) {
+    let mut command = python(folder, "", arguments);
+    command.env("HIGHWATER_TEST_PROGRAM", settings::program().path);
+
+    let output = command.output().await.unwrap();
+
+    let report = String::from_utf8_lossy(&output.stdout);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}{errors}");
+}
+
 #[tokio::test]
 async fn ranges_shrink_to_fit_limits() {
     assert_passes("test_sequences.Limits").await;

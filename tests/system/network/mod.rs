@@ -2,23 +2,13 @@
 
 use std::path::Path;
 
-use crate::clients::python::assert_unittest_passes;
-use crate::support::python::python;
-use crate::support::settings;
+use crate::clients::python::{assert_script_passes, assert_unittest_passes};
 
 const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/network");
 
 /// Runs the cases that these arguments of `run.py` select. The runner limits the time of each case.
 async fn assert_cases_pass(arguments: &[&str]) {
-    let mut command = python(Path::new(TESTS), "", &["run.py"]);
-    command.args(arguments);
-    command.env("HIGHWATER_TEST_PROGRAM", settings::program().path);
-
-    let output = command.output().await.unwrap();
-
-    let report = String::from_utf8_lossy(&output.stdout);
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{report}{errors}");
+    assert_script_passes(Path::new(TESTS), &[&["run.py"], arguments].concat()).await;
 }
 
 #[tokio::test]
