@@ -92,5 +92,5 @@ backup:
   # An existing Secret whose key "token" has a token with the backup scope. Default: NAME-backup.
   tokenSecret: ""
   schedule: "0 * * * *"
-  # The number of files to keep. Older ones are deleted after each successful backup.
+  # The number of files to keep, at least 1. Older ones are deleted after each successful backup.
   keep: 48

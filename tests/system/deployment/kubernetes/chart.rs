@@ -168,6 +168,32 @@ fn empty_braces_and_null_clear_every_list() {
 
 #[test]
 #[ignore = "needs helm: run scripts/test-release"]
+fn null_is_rejected_unless_it_has_a_safe_meaning() {
+    let base = "serviceMonitor.enabled=true,tls.existingSecret=t";
+    // Kubernetes or the chart has a default for each, or the value is unused.
+    let harmless = "image.tag image.pullPolicy authSecret storage.className ipv6 service.type \
+        resources userId podLabels serviceMonitor.interval serviceMonitor.labels backup.keep \
+        backup.schedule";
+    for name in harmless.split_whitespace() {
+        Manifests::render(&[base, &format!("{name}=null")]);
+    }
+
+    let required = "backup.keep backup.schedule image.repository replicas storage.size \
+        clusterDomain drainDelaySeconds maintenance antiAffinity";
+    for name in required.split_whitespace() {
+        for value in [format!("{name}=null"), format!("{name}=")] {
+            let output = helm(&["template", "ids"], &[base, BACKUP, &value]);
+
+            let error = String::from_utf8(output.stderr).unwrap();
+            let key = name.rsplit('.').next().unwrap();
+            assert!(!output.status.success(), "{value}");
+            assert!(error.contains(key), "{value}: {error}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs helm: run scripts/test-release"]
 fn invalid_values_are_rejected() {
     for (name, value, problem) in [
         ("ids", "replicas=4", "replicas"),

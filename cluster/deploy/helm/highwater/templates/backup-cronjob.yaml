@@ -1,6 +1,7 @@
 {{- /* Deleting the CronJob also deletes its pods, which frees the volume for the backup reader. */}}
 {{- if and .Values.backup.enabled (not .Values.maintenance) }}
 {{- $token := .Values.backup.tokenSecret | default (printf "%s-backup" .Release.Name) }}
+{{- $keep := required "backup.keep is required if backups are enabled" .Values.backup.keep }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -8,7 +9,7 @@ metadata:
   labels:
     {{- include "highwater.labels" . | nindent 4 }}
 spec:
-  schedule: {{ quote .Values.backup.schedule }}
+  schedule: {{ required "backup.schedule is required if backups are enabled" .Values.backup.schedule | quote }}
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
@@ -34,7 +35,7 @@ spec:
                   mkdir -p "$directory"
                   cd "$directory"
                   highwater backup "$(date -u +%Y%m%dT%H%M%S.%3NZ).backup"
-                  ls -r [0-9]*Z.backup | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm
+                  ls -r [0-9]*Z.backup | tail -n +{{ add1 $keep }} | xargs -r rm
               volumeMounts:
                 - name: backups
                   mountPath: /backups

@@ -4,7 +4,7 @@ kind: ServiceMonitor
 metadata:
   name: {{ .Release.Name }}
   labels:
-    {{- include "highwater.labels" . | fromYaml | merge (deepCopy .Values.serviceMonitor.labels) | toYaml | nindent 4 }}
+    {{- include "highwater.labels" . | fromYaml | merge (.Values.serviceMonitor.labels | default dict | deepCopy) | toYaml | nindent 4 }}
 spec:
   # The alert rules need one job per cluster, with every node as a target.
   selector:
