@@ -220,7 +220,7 @@ func otherServerFailure(node string, received response, classified *failure) *fa
 func (s sender) renewToken(ctx context.Context, secret string, failed *failure) {
 	failed.hint = "check that the token belongs to this cluster and has not expired or been revoked"
 	if secret == "" {
-		failed.hint = "this client has no token: set Token, TokenFile or HIGHWATER_TOKEN_FILE"
+		failed.hint = "this client has no token: set Token, or set TokenFile or HIGHWATER_TOKEN_FILE to the path of a token file"
 	}
 	if !s.token.reload(ctx, func(token string) bool { return token == secret }) {
 		failed.hint += "; if you have replaced the token file, check that reading it does not hang"

@@ -2,6 +2,7 @@ package highwater
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"net/http"
@@ -11,6 +12,24 @@ import (
 	"testing"
 	"time"
 )
+
+func TestMisplacedTokenOrPasswordIsNotShown(t *testing.T) {
+	digits := strings.Repeat("hunter2", 7)
+	token := "hwt_" + digits
+	urls := []string{"https://node.invalid"}
+	missing := fails(t, errorOf(New(Config{URLs: urls, TokenFile: "hwt_worker.token"})), ErrInvalid, fs.ErrNotExist)
+	equal(t, strings.Contains(missing.Error(), "hwt_worker.token"), true)
+
+	for _, config := range []Config{
+		{URLs: urls, TokenFile: token}, {URLs: urls, CAFile: token}, {URLs: []string{urls[0] + "?token=" + token}},
+		{URLs: []string{"http://app:" + digits, "a@node.invalid"}},
+	} {
+		for err := errorOf(New(config)); err != nil; err = errors.Unwrap(err) {
+			equal(t, strings.Contains(err.Error(), digits), false)
+		}
+		fails(t, errorOf(New(config)), ErrInvalid)
+	}
+}
 
 func TestInvalidConfigurationIsRejectedWithoutShowingSecrets(t *testing.T) {
 	configs := []Config{

@@ -15,7 +15,11 @@ import (
 
 const readBytesMax = 1 << 20
 
-var secretPattern = regexp.MustCompile(`^[!-~]+$`)
+var (
+	secretPattern = regexp.MustCompile(`^[!-~]+$`)
+	// tokenPattern matches a generated token, or enough of it to guess the rest.
+	tokenPattern = regexp.MustCompile(`hwt_[0-9A-Za-z]{32,}`)
+)
 
 // reloadable is a value from a file that may be replaced while the client runs. Once a read has
 // succeeded, no other blocks its caller, because a file on a network volume can hang.
@@ -86,6 +90,9 @@ func readToken(secret, path string) (string, *Error) {
 	case secret != "" && path != "":
 		return "", newError(ErrInvalid, "set either Token or TokenFile, not both")
 	case path != "":
+		if err := rejectTokenAsPath(path, "token file"); err != nil {
+			return "", err
+		}
 		content, info, err := readSmallFile(path)
 		if err != nil {
 			return "", newError(ErrInvalid, "cannot read the token file %s: %v", path, err).causedBy(err)
@@ -109,6 +116,9 @@ func readRoots(path string) (*x509.CertPool, *Error) {
 	if path == "" {
 		return nil, nil
 	}
+	if err := rejectTokenAsPath(path, "CA file"); err != nil {
+		return nil, err
+	}
 	content, _, err := readSmallFile(path)
 	if err != nil {
 		return nil, newError(ErrInvalid, "cannot read the CA file %s: %v", path, err).causedBy(err)
@@ -118,6 +128,18 @@ func readRoots(path string) (*x509.CertPool, *Error) {
 		return nil, newError(ErrInvalid, "%s contains no PEM certificate; use the cluster's ca.crt", path)
 	}
 	return roots, nil
+}
+
+// rejectTokenAsPath fails if path is a token and names no file. The system's error would repeat it.
+func rejectTokenAsPath(path, kind string) *Error {
+	if !tokenPattern.MatchString(path) {
+		return nil
+	}
+	if _, err := os.Stat(path); err == nil {
+		return nil
+	}
+	const hint = "save the token in a file with mode 600, and pass that file's path as the token file"
+	return newError(ErrInvalid, "expected the path of the %s, but got a token; %s", kind, hint)
 }
 
 func readSmallFile(path string) ([]byte, fs.FileInfo, error) {

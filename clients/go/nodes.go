@@ -10,11 +10,8 @@ import (
 
 const nodesMax = 64
 
-var (
-	// urlPattern matches the scheme, the host, the port and the path prefix of a node's URL.
-	urlPattern      = regexp.MustCompile(`(?i)^(https?)://([\w.-]+|\[[0-9a-f:.]+\])(?::(\d+))?((?:/[^/\s?#@\\,]+)*)/*$`)
-	userInfoPattern = regexp.MustCompile(`^(\w+://)?.*@`)
-)
+// urlPattern matches the scheme, the host, the port and the path prefix of a node's URL.
+var urlPattern = regexp.MustCompile(`(?i)^(https?)://([\w.-]+|\[[0-9a-f:.]+\])(?::(\d+))?((?:/[^/\s?#@\\,]+)*)/*$`)
 
 // parseNodeURL normalizes a node's URL. "host:port" means HTTP, and the URL of a reverse proxy may
 // have a path prefix.
@@ -63,12 +60,16 @@ func newNodeList(config Config) (*nodeList, *Error) {
 	if len(urls) < 1 || len(urls) > nodesMax {
 		return nil, newError(ErrInvalid, "got %d node URLs; use 1 to %d, such as %s", len(urls), nodesMax, defaultURL)
 	}
+	// The error shows no URL, because a comma in a password spreads it over several.
+	if some(urls, func(text string) bool { return strings.Contains(text, "@") }) {
+		return nil, newError(ErrInvalid, "a URL with a user name or password is not a valid node URL; use a token instead")
+	}
 	lacksHTTP := func(text string) bool { return !strings.HasPrefix(strings.ToLower(strings.TrimSpace(text)), "http://") }
 	l := &nodeList{defaultsToTLS: config.hasCredentials() && some(urls, lacksHTTP)}
 	for _, text := range urls {
 		node, ok := l.parse(text)
 		if !ok {
-			shown := userInfoPattern.ReplaceAllString(text, "$1***@")
+			shown := tokenPattern.ReplaceAllString(text, "hwt_***")
 			return nil, newError(ErrInvalid, "%q is not a valid node URL; use http://host:port or https://host:port", shown)
 		}
 		l.configured = union(l.configured, []string{node})

@@ -155,7 +155,7 @@ export class Sender {
     if (!rejectsToken(result)) return result;
     const hint = secret
       ? "check that the token belongs to this cluster and has not expired or been revoked"
-      : "this client has no token: pass token or tokenFile, or set HIGHWATER_TOKEN_FILE";
+      : "this client has no token: pass token or tokenFile, or set HIGHWATER_TOKEN_FILE to the path of a token file";
     const hasNewToken = await this.#token.reload(secret, until - now(), request.signal);
     return { ...result, hint, kind: hasNewToken ? "notApplied" : result.kind };
   }

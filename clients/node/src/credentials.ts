@@ -4,7 +4,7 @@
 // and each file has at most one in flight.
 
 import { X509Certificate } from "node:crypto";
-import { closeSync, fstatSync, openSync, readFileSync, type Stats } from "node:fs";
+import { closeSync, existsSync, fstatSync, openSync, readFileSync, type Stats } from "node:fs";
 import { open, stat } from "node:fs/promises";
 
 import { now } from "./clock.js";
@@ -12,6 +12,8 @@ import type { Signal } from "./options.js";
 import { Task } from "./task.js";
 
 const FILE_BYTES_MAX = 1024 * 1024;
+/** A generated token, or enough of it to guess the rest. */
+const TOKEN = /hwt_[0-9A-Za-z]{32,}/g;
 
 interface Content {
   readonly text: string;
@@ -101,6 +103,11 @@ export class CaFile {
   }
 }
 
+/** Returns the text without its tokens. */
+export function redact(text: string): string {
+  return text.replace(TOKEN, "hwt_***");
+}
+
 function versionOf({ ino, mtimeMs, size }: Stats): string {
   return `${ino} ${mtimeMs} ${size}`;
 }
@@ -111,6 +118,11 @@ function checkSize(status: Stats): Stats {
 }
 
 function readFirst(path: string, kind: string): Content {
+  // The system's error would repeat the token.
+  if (redact(path) !== path && !existsSync(path)) {
+    const hint = "save the token in a file with mode 600, and pass that file's path as the token file";
+    throw new TypeError(`expected the path of the ${kind}, but got a token: ${hint}`);
+  }
   let descriptor: number | undefined;
   try {
     descriptor = openSync(path, "r");

@@ -2,6 +2,8 @@
 
 import { inspect } from "node:util";
 
+import { redact } from "./credentials.js";
+
 const NODES_MAX = 64;
 
 /** Normalizes a node URL. `host:port` means HTTP, and the URL of a reverse proxy may have a path prefix. */
@@ -35,7 +37,7 @@ function completeNodeUrl(text: string, defaultsToTls: boolean): string | undefin
 function checkNodeUrl(text: unknown, defaultsToTls: boolean): string {
   const url = typeof text === "string" ? completeNodeUrl(text.trim(), defaultsToTls) : undefined;
   if (url !== undefined) return url;
-  const shown = typeof text === "string" ? inspect(text.replace(/[^/]*@/, "***@")) : `a value of type ${typeof text}`;
+  const shown = typeof text === "string" ? inspect(redact(text)) : `a value of type ${typeof text}`;
   throw new TypeError(`${shown} is not a valid node URL: use http://host:port or https://host:port`);
 }
 
@@ -53,6 +55,10 @@ export class Nodes {
     }
     if (list.length < 1 || list.length > NODES_MAX) {
       throw new RangeError(`got ${list.length} node URLs: pass 1 to ${NODES_MAX}, such as http://127.0.0.1:7101`);
+    }
+    // The error shows no URL, because a comma in a password spreads it over several.
+    if (list.some((url) => typeof url === "string" && url.includes("@"))) {
+      throw new TypeError("a URL with a user name or password is not a valid node URL: use a token instead");
     }
     this.#defaultsToTls = hasCredentials && !list.every((url) => typeof url === "string" && /^\s*http:\/\//i.test(url));
     this.configured = [...new Set(Array.from(list, (url) => checkNodeUrl(url, this.#defaultsToTls)))];

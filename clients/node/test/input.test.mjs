@@ -58,6 +58,19 @@ test("errors and inspection do not reveal secrets", () => {
   assert.ok(hidesSecret(new Client(NODE, { token: "hunter2" })));
 });
 
+test("a misplaced token or password is not shown", () => {
+  const digits = "hunter2".repeat(7);
+  const token = `hwt_${digits}`;
+  const hidesSecret = (error) => !inspect(error, { depth: null, showHidden: true }).includes(digits);
+
+  assert.throws(() => new Client(NODE, { tokenFile: "hwt_worker.token" }), /hwt_worker.token: ENOENT/);
+  assert.throws(() => new Client(NODE, { tokenFile: token }), hidesSecret);
+  assert.throws(() => new Client(NODE, { caFile: token }), hidesSecret);
+  for (const url of [`${NODE}?token=${token}`, `http://app:${digits}/a@node.invalid`, `app:${digits},a@node.invalid`]) {
+    assert.throws(() => new Client(url), hidesSecret);
+  }
+});
+
 test("invalid arguments reject the call and change nothing", async () => {
   const client = new FakeCluster().client();
   await client.createSequence("photos");

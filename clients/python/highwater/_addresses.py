@@ -11,6 +11,7 @@ from typing import Literal, NamedTuple
 from urllib.parse import urlsplit
 
 from . import _constants
+from ._credentials import redact
 
 _EXAMPLE = "http://127.0.0.1:7101"
 
@@ -43,6 +44,9 @@ class NodeList:
         if isinstance(nodes, str):
             nodes = nodes.split(",")
         texts = [node.strip() for node in nodes if node.strip()]
+        # The error shows no URL, because a comma in a password spreads it over several.
+        if any("@" in text and not _has_path_prefix(text) for text in texts):
+            raise ValueError("a URL with a user name or password is not a valid node URL: use a token instead")
         self._defaults_to_tls = has_credentials and not all(text.lower().startswith("http://") for text in texts)
         self.urls = [parse_node(text) if "://" in text else self._complete(text) for text in texts]
         if not 1 <= len(self.urls) <= _constants.NODES_MAX:
@@ -59,6 +63,14 @@ class NodeList:
         return parse_node(f"https://{address}") if self._defaults_to_tls and scope(plain) != "loopback" else plain
 
 
+def _has_path_prefix(text: str) -> bool:
+    """Returns whether the text is a valid URL with a path, which is the only part that may contain an @."""
+    try:
+        return bool(Endpoint.of(parse_node(text)).prefix)
+    except ValueError:
+        return False
+
+
 def parse_node(text: str) -> str:
     """Normalizes a URL. The scheme defaults to http, and the URL of a proxy may have a path prefix."""
     parts = urlsplit(text if "://" in text else f"http://{text}")
@@ -68,7 +80,7 @@ def parse_node(text: str) -> str:
     has_extras = (prefix and not is_prefix) or parts.query or parts.fragment or "@" in parts.netloc
     if parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0 or has_extras:
         rule = f"use http://host:port or https://host:port, such as {_EXAMPLE}"
-        raise ValueError(f"{text!r} is not a valid node URL: {rule}")
+        raise ValueError(f"{redact(text)!r} is not a valid node URL: {rule}")
     return f"{parts.scheme}://{parts.netloc}{prefix}"
 
 

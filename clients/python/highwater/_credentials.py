@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import ssl
 from typing import NamedTuple
 
@@ -11,6 +12,20 @@ from ._runtime import Scheduler, now, seconds_until
 
 # A new connection waits this many seconds from the start of the CA file's check, and then uses the CAs that it has.
 _CA_CHECK_WAIT_MAX = 0.2
+# A generated token, or enough of it to guess the rest.
+_TOKEN = re.compile(r"hwt_[0-9A-Za-z]{32,}")
+
+
+def redact(text: str) -> str:
+    """Returns the text without its tokens."""
+    return _TOKEN.sub("hwt_***", text)
+
+
+def _reject_token_as_path(path: str | None, kind: str) -> None:
+    """Rejects a path that is a token and names no file. The system's error would repeat it."""
+    if path and _TOKEN.search(str(path)) and not os.path.exists(path):
+        fix = "save the token in a file with mode 600, and pass that file's path as the token file"
+        raise ValueError(f"expected the path of the {kind}, but got a token: {fix}")
 
 
 class Token:
@@ -18,6 +33,7 @@ class Token:
 
     def __init__(self, value: str | None, file: str | None) -> None:
         self._file = file or (None if value else os.environ.get("HIGHWATER_TOKEN_FILE"))
+        _reject_token_as_path(self._file, "token file")
         self.value = _read_token(self._file) if self._file else value and _validate(value)
         self._reread = Job("highwater-token", self._read)
 
@@ -69,6 +85,7 @@ class TrustStore:
 
     def __init__(self, file: str | None) -> None:
         self._file = file or os.environ.get("HIGHWATER_CA_CERT")
+        _reject_token_as_path(self._file, "CA file")
         self._loaded: _LoadedContext | None = None
         self._check = Job("highwater-ca", self.load)
 

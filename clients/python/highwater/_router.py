@@ -89,7 +89,7 @@ class Router:
         if problem.get("code") == "unauthenticated" and self.token.value:
             hint = "check that the token belongs to this cluster and has not expired or been revoked"
         elif problem.get("code") == "unauthenticated":
-            hint = "this client has no token: pass token= or token_file=, or set HIGHWATER_TOKEN_FILE"
+            hint = "this client has no token: pass token= or token_file=, or set HIGHWATER_TOKEN_FILE to a file's path"
         elif problem.get("code") == "unknown_sequence" and sequence is not None:
             command = f"highwater sequence create {sequence}"
             hint = f"check the name; only if it has never issued ids, here or in another system, run `{command}`"

@@ -22,10 +22,15 @@ final class Nodes {
     Nodes(List<String> urls, boolean hasCredentials) {
         List<String> texts = urls.stream().flatMap(list -> Stream.of(list.split(","))).filter(url -> !url.isBlank())
                 .map(String::strip).toList();
+        // The error shows no URL, because a comma in a password spreads it over several.
+        if (texts.stream().anyMatch(url -> url.contains("@"))) {
+            throw new IllegalArgumentException(
+                    "a URL with a user name or password is not a valid node URL: use a token instead");
+        }
         defaultsToTls = hasCredentials && !texts.stream().allMatch(url -> url.matches("(?i)http://.*"));
         configured = texts.stream()
                 .map(url -> parse(url).orElseThrow(() -> new IllegalArgumentException(
-                        "\"" + url.replaceAll("[^/]*@", "***@")
+                        "\"" + Token.redact(url)
                                 + "\" is not a valid node URL: use http://host:port or https://host:port")))
                 .distinct().toList();
         Arguments.inRange("the number of node URLs", configured.size(), 1, NODES_MAX);

@@ -64,7 +64,7 @@ final class Sender {
             return reply;
         }
         String hint = secret == null
-                ? "this client has no token: set token, tokenFile or HIGHWATER_TOKEN_FILE"
+                ? "this client has no token: set token, or set tokenFile or HIGHWATER_TOKEN_FILE to a token file's path"
                 : "check that the token belongs to this cluster and has not expired or been revoked";
         return reply.with(token.reload(secret, attempt) ? Reply.Kind.NOT_APPLIED : reply.kind(), reply.message(), hint);
     }

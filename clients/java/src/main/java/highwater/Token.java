@@ -8,10 +8,13 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.Map;
 import java.util.Objects;
+import java.util.regex.Pattern;
 
 /** The secret that authenticates requests. Its file may be replaced while the client runs. */
 final class Token {
     private static final int FILE_BYTES_MAX = 1 << 16;
+    /** A generated token, or enough of it to guess the rest. */
+    private static final Pattern GENERATED = Pattern.compile("hwt_[0-9A-Za-z]{32,}");
 
     private final Path file;
     private final SharedTask<String> reread;
@@ -49,7 +52,21 @@ final class Token {
         return !Objects.equals(secret, rejected);
     }
 
+    /** Returns the text without its tokens. */
+    static String redact(String text) {
+        return GENERATED.matcher(text).replaceAll("hwt_***");
+    }
+
+    /** Rejects a path that is a token and names no file. The system's error would repeat it. */
+    static void rejectAsPath(Path file, String kind) {
+        if (GENERATED.matcher(file.toString()).find() && !Files.exists(file)) {
+            throw new IllegalArgumentException("expected the path of the " + kind + ", but got a token: save the token"
+                    + " in a file with mode 600, and pass that file's path as the token file");
+        }
+    }
+
     private static String read(Path file) {
+        rejectAsPath(file, "token file");
         try (var input = Files.newInputStream(file)) {
             if (file.getFileSystem().supportedFileAttributeViews().contains("unix")) {
                 Map<String, Object> status = Files.readAttributes(file, "unix:uid,mode");

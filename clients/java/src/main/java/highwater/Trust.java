@@ -31,6 +31,9 @@ final class Trust {
 
     /** At most one of the file and the context is set. Without either, the JVM's default context applies. */
     Trust(Path file, SSLContext context, Timing timing) {
+        if (file != null) {
+            Token.rejectAsPath(file, "CA file");
+        }
         this.file = file;
         this.refreshWait = timing.refreshWait();
         this.loaded = context == null ? null : new Loaded(null, context.getSocketFactory());

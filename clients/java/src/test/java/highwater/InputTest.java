@@ -71,6 +71,22 @@ class InputTest extends Support {
     }
 
     @Test
+    void misplacedTokenOrPasswordIsNotShown() {
+        String digits = "hunter2".repeat(7);
+        Path token = Path.of("hwt_" + digits);
+        String url = "https://node.invalid";
+        assertMentions("hwt_worker.token", assertInvalid(builder(url).tokenFile(Path.of("hwt_worker.token"))::build));
+
+        for (var builder : List.of(builder(url).tokenFile(token), builder(url).caFile(token),
+                builder(url + "?token=" + token), builder("http://app:" + digits + "/a@node.invalid"),
+                builder("http://app:" + digits + ",a@node.invalid"))) {
+            for (Throwable error = assertInvalid(builder::build); error != null; error = error.getCause()) {
+                assertFalse(error.toString().contains(digits), error.toString());
+            }
+        }
+    }
+
+    @Test
     void unusableCredentialsAreRejectedWithoutShowingSecrets() throws Exception {
         Path file = Files.writeString(directory.resolve("token"), "secret\n");
         Files.setPosixFilePermissions(file, PosixFilePermissions.fromString("rw-r--r--"));
