@@ -78,7 +78,7 @@ impl RequestError {
             Self::Client(ClientError::Refused { problem })
                 if ProblemCode::of(problem) == Some(ProblemCode::Unauthenticated) =>
             {
-                let hint = "give the agent a valid token with --token-file".to_owned();
+                let hint = "give the agent a file with a valid token as --token-file".to_owned();
                 return Problem {
                     hint,
                     ..(**problem).clone()

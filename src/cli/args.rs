@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::num::{NonZeroU32, ParseIntError};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuery};
@@ -133,6 +133,10 @@ impl Connect {
         let pin = self.pin().cluster_id.as_deref();
         let pin = pin.map(|id| format!(" --cluster-id {}", quote(id)));
         format!(" --url {urls}{trust}{}", pin.unwrap_or_default())
+    }
+
+    pub(super) fn token_file(&self) -> Option<&Path> {
+        self.nodes.trust.token_file.as_deref()
     }
 
     /// Returns whether the nodes' URLs use TLS.

@@ -85,6 +85,16 @@ impl Diagnostic {
 /// The hint of every usage error.
 pub(super) const SEE_HELP: &str = "see --help";
 
+/// Suggests a name in place of an unknown one. A user who has tried `HIGHWATER_TOKEN` must not move
+/// the token itself to `HIGHWATER_TOKEN_FILE`.
+pub(super) fn did_you_mean(name: &str) -> String {
+    let flag = name.to_lowercase().replace('_', "-");
+    if flag.ends_with("token-file") || flag.ends_with("secret-file") {
+        return format!("did you mean {name}, which takes a file's path and not the secret?");
+    }
+    format!("did you mean {name}?")
+}
+
 impl CliError {
     /// Converts a clap error to a usage error, without clap's multi-line layout.
     pub(super) fn from_clap(mut error: clap::Error) -> Self {
@@ -98,8 +108,8 @@ impl CliError {
         let usage = error.remove(ContextKind::Usage);
         error.remove(ContextKind::Suggested);
         let question = suggested.map(|similar| match similar {
-            ContextValue::Strings(similar) => format!("did you mean {}?", similar.join(" or ")),
-            similar => format!("did you mean {similar}?"),
+            ContextValue::Strings(similar) => did_you_mean(&similar.join(" or ")),
+            similar => did_you_mean(&similar.to_string()),
         });
         let what = clap_message(&error);
         let (text, instead) = match (error.get(ContextKind::Custom), question, usage) {
@@ -122,6 +132,7 @@ impl CliError {
     pub(super) fn diagnostic(&self) -> Diagnostic {
         match self {
             Self::Usage { diagnostic, .. }
+            | Self::AfterChange { diagnostic, .. }
             | Self::Input { diagnostic, .. }
             | Self::ForeignBackup { diagnostic }
             | Self::Shard { diagnostic, .. } => diagnostic.clone(),

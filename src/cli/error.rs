@@ -103,6 +103,13 @@ pub(super) enum CliError {
         /// The place of the secret, and the next step.
         kept: String,
     },
+    /// A command failed after it had made a change, which the diagnostic names.
+    #[error("{diagnostic}")]
+    AfterChange {
+        diagnostic: Diagnostic,
+        /// The failure, which decides the exit code and the error code.
+        cause: Box<Self>,
+    },
     /// A request about one sequence failed.
     #[error("{sequence}")]
     Sequence {
@@ -281,6 +288,7 @@ impl CliError {
             _ if self.is_temporary_setup_failure() => Exit::Internal,
             Self::Client(source) | Self::Sequence { source, .. } => client_exit(source),
             Self::NotImported { source, .. } => client_exit(source),
+            Self::AfterChange { cause, .. } => cause.exit(),
             Self::UnfinishedChange { error, .. } | Self::UnconfirmedSecret { error, .. } => {
                 client_exit(error)
             }
@@ -347,6 +355,7 @@ impl CliError {
         match self {
             Self::Client(error) | Self::Sequence { source: error, .. } => client_error_code(error),
             Self::NotImported { source, .. } => client_error_code(source),
+            Self::AfterChange { cause, .. } => cause.code(),
             Self::UnfinishedChange { error, .. } | Self::UnconfirmedSecret { error, .. } => {
                 client_error_code(error)
             }

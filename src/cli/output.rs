@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::ColorChoice;
 use highwater_client::ChangeStatus;
 use highwater_client::Setback;
+use highwater_common::secrets::redact;
 use highwater_server::telemetry::stderr;
+use rustix::io::Errno;
 use serde::Serialize;
 use serde_json::json;
 
@@ -62,11 +64,29 @@ impl Output {
 
     /// Prints the subcommand's result: `text` or `value`, depending on the format.
     pub(super) fn data(&self, text: impl Display, value: &impl Serialize) -> Result<(), CliError> {
+        self.write_data(text, value).map(drop)
+    }
+
+    /// Prints a result that cannot be requested again, so a closed pipe is an error.
+    pub(super) fn secret(&self, text: &str, value: &impl Serialize) -> Result<(), CliError> {
+        match self.write_data(text, value)? {
+            PipeState::Open => Ok(()),
+            PipeState::Closed => Err(CliError::Output {
+                source: Errno::PIPE.into(),
+            }),
+        }
+    }
+
+    fn write_data(
+        &self,
+        text: impl Display,
+        value: &impl Serialize,
+    ) -> Result<PipeState, CliError> {
         let text = match self.format {
             Format::Text => text.to_string(),
             Format::Json => json(value).map_err(|source| CliError::Output { source })?,
         };
-        write_stdout(|stdout| writeln!(stdout, "{}", text.trim_end())).map(drop)
+        write_stdout(|stdout| writeln!(stdout, "{}", text.trim_end()))
     }
 
     /// Prints the result of a change. Its JSON object gets the field `uncertain` if the command
@@ -234,8 +254,9 @@ fn write_stdout(
     }
 }
 
+/// Prints a line without the secrets that it repeats from the user's input.
 fn print_stderr(text: impl Display) {
-    stderr::print(&format!("{text}\n"));
+    stderr::print(&redact(&format!("{text}\n")));
 }
 
 /// A text table. Each column is as wide as its widest cell.

@@ -110,6 +110,11 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
         CertCommand::Node(args) => (node(args)?, &args.place, args.name()),
     };
     let files = place.files(name);
+    if matches!(args.verb, CertCommand::Node(_)) && files.key == place.files(CA).key {
+        return Err(CliError::usage(
+            "the node's files would replace the CA's certificate and key: choose another --name",
+        ));
+    }
     place.write(&generated, &files)?;
     let CertificateFiles { certificate, key } = &files;
     let text = format!("{}\n{}", certificate.display(), key.display());

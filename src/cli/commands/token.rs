@@ -1,9 +1,11 @@
 //! `highwater token`: manages API tokens. Secrets are generated locally, and only their hashes are
 //! sent to the cluster.
 
+mod new_secret;
+
 use std::io::ErrorKind;
 use std::num::{NonZeroU32, NonZeroU64};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
@@ -11,12 +13,10 @@ use highwater_client::{BuildError, Client};
 use highwater_common::clock::unix_ms;
 use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
 use highwater_common::sequence::{Scope, Scopes, TokenLimits, TokenName};
-use highwater_common::wire::{ProblemOutcome, PutTokenBody, TokenBody, TokensBody};
-use highwater_server::table::TokenHash;
-use serde::Serialize;
+use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
 use serde_json::json;
-use tokio::time::Instant;
 
+use self::new_secret::NewSecret;
 use crate::cli::args::{Connect, block_on, parse_duration};
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::{CliError, Exit};
@@ -118,20 +118,7 @@ enum TokenCommand {
     },
     /// Replace a token's secret, keeping the old one valid for an overlap period
     #[command(after_help = ROTATE_EXAMPLES)]
-    Rotate {
-        /// Token name
-        name: TokenName,
-        /// Time for which the old secret stays valid
-        #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
-        overlap: Duration,
-        /// Rotate even during an earlier overlap, which revokes the oldest secret immediately
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        secret: SecretArgs,
-        #[command(flatten)]
-        connect: Connect,
-    },
+    Rotate(RotateArgs),
     /// Show or set how many sequences a token may create
     #[command(after_help = SEQUENCE_LIMIT_EXAMPLES)]
     SequenceLimit {
@@ -177,6 +164,22 @@ struct CreateArgs {
     connect: Connect,
 }
 
+#[derive(Debug, clap::Args)]
+struct RotateArgs {
+    /// Token name
+    name: TokenName,
+    /// Time for which the old secret stays valid
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
+    overlap: Duration,
+    /// Rotate even during an earlier overlap, which revokes the oldest secret immediately
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    secret: SecretArgs,
+    #[command(flatten)]
+    connect: Connect,
+}
+
 /// The lifetime and destination of a new secret.
 #[derive(Debug, clap::Args)]
 struct SecretArgs {
@@ -189,22 +192,13 @@ struct SecretArgs {
     out: Option<PathBuf>,
 }
 
-/// The JSON output for a created or rotated token.
-#[derive(Debug, Serialize)]
-struct IssuedToken<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    token: Option<&'a str>,
-    #[serde(flatten)]
-    body: TokenBody,
-}
-
 pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
     match args.verb {
         TokenCommand::Generate { out } => {
             let draft = StagedSecret::write(&out, TokenSecret::generate().reveal());
             let placed = draft.and_then(StagedSecret::install);
             placed.map_err(BuildError::Token)?;
-            let text = format_args!("admin token written to {}", display_path(&out));
+            let text = format_args!("admin token written to {}", out.display());
             output.data(text, &json!({"file": out}))?;
         }
         TokenCommand::Create(args) => create(args, output)?,
@@ -220,27 +214,7 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
             })?;
             output.data(table(std::slice::from_ref(&token)), &token)?;
         }
-        TokenCommand::Rotate {
-            name,
-            overlap,
-            force,
-            secret,
-            connect,
-        } => {
-            let request = PutTokenBody {
-                hash: String::new(),
-                scopes: None,
-                limits: None,
-                expires_in_seconds: None,
-                overlap_seconds: Some(overlap.as_secs()),
-            };
-            let client = connect.client()?;
-            let new_secret = NewSecret::generate(&secret)?;
-            if !force {
-                reject_overlap(&client, &name)?;
-            }
-            new_secret.issue(&client, &name, request, output)?;
-        }
+        TokenCommand::Rotate(args) => rotate(&args, output)?,
         TokenCommand::SequenceLimit {
             name,
             limit,
@@ -291,13 +265,36 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
         overlap_seconds: None,
     };
     let client = args.connect.client()?;
-    NewSecret::generate(&args.secret)?.issue(&client, &name, request, output)
+    NewSecret::generate(&args.secret, &args.connect)?.issue(&client, &name, request, output)
+}
+
+fn rotate(args: &RotateArgs, output: &Output) -> Result<(), CliError> {
+    let request = PutTokenBody {
+        hash: String::new(),
+        scopes: None,
+        limits: None,
+        expires_in_seconds: None,
+        overlap_seconds: Some(args.overlap.as_secs()),
+    };
+    let client = args.connect.client()?;
+    let new_secret = NewSecret::generate(&args.secret, &args.connect)?;
+    let token_file = new_secret.replaced_token_file();
+    if !args.force || token_file.is_some() {
+        let token = block_on(client.tokens().get(&args.name))??;
+        if !args.force {
+            reject_overlap(&token)?;
+        }
+        if let Some(file) = token_file {
+            new_secret.reject_other_token(&client, &token, file)?;
+        }
+    }
+    new_secret.issue(&client, &args.name, request, output)
 }
 
 /// Fails if the token's previous secret is still valid. Clients may still use that secret, and a
 /// rotation would revoke it.
-fn reject_overlap(client: &Client, name: &TokenName) -> Result<(), CliError> {
-    let token = block_on(client.tokens().get(name))??;
+fn reject_overlap(token: &TokenBody) -> Result<(), CliError> {
+    let name = &token.name;
     let Some(left) = token.former_expires_at.and_then(seconds_until) else {
         return Ok(());
     };
@@ -315,90 +312,6 @@ fn reject_overlap(client: &Client, name: &TokenName) -> Result<(), CliError> {
         code: "undecided",
         diagnostic,
     })
-}
-
-/// A secret that the cluster has not registered yet.
-struct NewSecret<'a> {
-    secret: TokenSecret,
-    expires_in: Option<Duration>,
-    /// The temporary file and its destination, unless the secret goes to standard output.
-    file: Option<(StagedSecret, &'a Path)>,
-    /// The start of the command's timeout, which covers all its requests.
-    began: Instant,
-}
-
-impl<'a> NewSecret<'a> {
-    fn generate(args: &'a SecretArgs) -> Result<Self, CliError> {
-        let secret = TokenSecret::generate();
-        // Write the file first. A secret that is registered but cannot be saved would be lost.
-        let stage = |path| StagedSecret::write(path, secret.reveal()).map(|staged| (staged, path));
-        let file = args.out.as_deref().map(stage).transpose();
-        Ok(Self {
-            file: file.map_err(BuildError::Token)?,
-            secret,
-            expires_in: args.expires_in,
-            began: Instant::now(),
-        })
-    }
-
-    /// Registers the secret's hash with the cluster, and prints the secret or installs its file.
-    fn issue(
-        self,
-        client: &Client,
-        name: &TokenName,
-        request: PutTokenBody,
-        output: &Output,
-    ) -> Result<(), CliError> {
-        let secret = self.secret.reveal();
-        let request = PutTokenBody {
-            hash: blake3::Hash::from_bytes(TokenHash::of(secret).0).to_string(),
-            expires_in_seconds: self.expires_in.map(|time| time.as_secs()),
-            ..request
-        };
-        let body = match block_on(client.tokens().put_since(self.began, name, &request))? {
-            Ok(body) => body,
-            Err(error) if error.outcome() == ProblemOutcome::Unknown => {
-                let kept = self.keep(name, output)?;
-                return Err(CliError::UnconfirmedSecret { error, kept });
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let scopes = body.scopes.clone();
-        let unconfirmed = body.unconfirmed.clone();
-        if let Some((staged, path)) = self.file {
-            staged.replace().map_err(BuildError::Token)?;
-            let text = format_args!("{name} ({scopes}) written to {}", display_path(path));
-            output.data(text, &IssuedToken { token: None, body })?;
-        } else {
-            let token = Some(secret);
-            output.data(secret, &IssuedToken { token, body })?;
-            output.note(format_args!(
-                "{name} ({scopes}): store this secret securely; it will not be shown again"
-            ));
-        }
-        warn_unconfirmed(&unconfirmed, output);
-        Ok(())
-    }
-
-    /// Outputs a secret that may or may not be in force, and returns the advice for the operator.
-    /// The destination file is unchanged, because its secret may be the only valid one.
-    fn keep(self, name: &TokenName, output: &Output) -> Result<String, CliError> {
-        let place = if let Some((staged, _)) = self.file {
-            format!("is in {}", display_path(&staged.keep()))
-        } else {
-            let secret = self.secret.reveal();
-            output.data(secret, &json!({"name": name, "token": secret}))?;
-            "was printed to standard output".to_owned()
-        };
-        Ok(format!(
-            "the new secret {place} and may be in force; test it before you deploy it or retry: \
-             see {UNKNOWN_OUTCOME_RUNBOOK}"
-        ))
-    }
-}
-
-fn display_path(path: &Path) -> String {
-    path.display().to_string()
 }
 
 /// Warns about nodes that have not confirmed the change.

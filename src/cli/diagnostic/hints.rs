@@ -107,7 +107,7 @@ fn for_connection(failure: ConnectionFailure) -> &'static str {
 pub(in crate::cli) fn for_problem(problem: &Problem) -> &str {
     match ProblemCode::of(problem) {
         Some(ProblemCode::Unauthenticated) if problem.detail == hint::MISSING_TOKEN => {
-            "pass a token with --token-file or HIGHWATER_TOKEN_FILE"
+            "set --token-file or HIGHWATER_TOKEN_FILE to the path of a file with a token"
         }
         Some(ProblemCode::Unauthenticated) => {
             "check that --token-file holds a current token of this cluster; an admin can check \

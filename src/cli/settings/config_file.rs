@@ -9,7 +9,7 @@ use highwater_server::config::toml_file::{Document, Entry, scalar};
 use toml::de::DeValue;
 
 use super::{SAFETY_SETTINGS, Settings, Source, all, closest, find, value};
-use crate::cli::diagnostic::Diagnostic;
+use crate::cli::diagnostic::{Diagnostic, did_you_mean};
 use crate::cli::error::CliError;
 use crate::cli::input;
 
@@ -88,8 +88,8 @@ fn setting<'a>(command: &'a Command, name: &str, entry: &Entry<'_>) -> Result<&'
         let names = all(command).map(|(name, _)| name);
         match closest(bare, names.filter(|name| *name != "config")) {
             Some(similar) => {
-                let similar = similar.replace('-', "_");
-                format!("unknown key {key:?}; did you mean {similar}?")
+                let question = did_you_mean(&similar.replace('-', "_"));
+                format!("unknown key {key:?}; {question}")
             }
             None => format!("unknown key {key:?}; run highwater config to list the keys"),
         }

@@ -3,6 +3,7 @@
 use clap::Command;
 
 use super::{all, closest, find, variable};
+use crate::cli::diagnostic::did_you_mean;
 
 const PREFIX: &str = "HIGHWATER_";
 /// The variables that are read without a clap option.
@@ -23,7 +24,10 @@ pub(super) fn unknown(root: &Command, command: &Command) -> Vec<String> {
         let own = all(command).filter_map(|(_, arg)| variable(arg)?.strip_prefix(PREFIX));
         let ignored = format!("unknown variable {name} is ignored");
         match closest(suffix, own.chain(is_node.then_some("LOG"))) {
-            Some(similar) => Some(format!("{ignored}; did you mean {PREFIX}{similar}?")),
+            Some(similar) => {
+                let question = did_you_mean(&format!("{PREFIX}{similar}"));
+                Some(format!("{ignored}; {question}"))
+            }
             None => is_node.then_some(ignored),
         }
     };

@@ -255,7 +255,7 @@ async fn missing_token_wrong_token_and_missing_scope_differ() {
     let lease = format!("lease photos 1 --url {url}");
 
     scratch
-        .fails(&lease, 6, "has no token", "pass a token with --token-file")
+        .fails(&lease, 6, "has no token", "to the path of a file")
         .await;
     let command = format!("{lease} --token-file wrong");
     scratch

@@ -1,16 +1,21 @@
-//! Tests that `token create` and `token rotate` never lose a secret that may be in force.
+//! Tests that the `token` and `cert` commands never silently lose a secret that may be in force.
 
 use std::fs;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use super::lossy_proxy::{Loss, LossyProxy};
 use crate::support::cli::{CliOutput, highwater};
+use crate::support::command::wait_for_output;
 use crate::support::examples::{examples, run};
 use crate::support::manual::read_page;
-use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
+use crate::support::node::{Node, highwater_command, serve_args, wait_until_ready, with_args};
 
 /// A node with the token `web`, whose secret is deployed in `web.token`.
 struct Fixture {
@@ -50,6 +55,21 @@ impl Fixture {
         highwater(&line.split(' ').collect::<Vec<_>>())
     }
 
+    /// Runs a command in the fixture's directory, and returns its exit code and standard error.
+    fn run_into(&self, stdout: Stdio, url: &str, command: &str) -> (Option<i32>, String) {
+        let mut command = highwater_command(command.split(' ')).into_std();
+        command
+            .env("HIGHWATER_URL", url)
+            .env("HIGHWATER_TOKEN_FILE", "admin.token")
+            .current_dir(&self.directory)
+            .stdout(stdout);
+        let output = wait_for_output(command.spawn().unwrap());
+        (
+            output.status.code(),
+            String::from_utf8(output.stderr).unwrap(),
+        )
+    }
+
     /// Runs a command through a lossy proxy, and asserts that its outcome is unknown.
     async fn run_with_loss(&self, loss: Loss, command: &str) -> CliOutput {
         let proxy = LossyProxy::start(&self.url, loss).await;
@@ -68,6 +88,18 @@ impl Fixture {
         assert!(["0\n", "6\n"].contains(&exit.as_str()), "{exit}{printed}");
         exit == "0\n"
     }
+}
+
+fn closed_pipe() -> Stdio {
+    // A child of another test may briefly inherit the reader of a pipe, but not undo a shutdown.
+    let (socket, _peer) = UnixStream::pair().unwrap();
+    socket.shutdown(Shutdown::Write).unwrap();
+    OwnedFd::from(socket).into()
+}
+
+fn full_disk() -> Stdio {
+    let device = fs::File::options().write(true).open("/dev/full");
+    device.unwrap().into()
 }
 
 /// Returns the file that an error names as the place of the new secret.
@@ -121,5 +153,104 @@ async fn rotation_keeps_its_secret_if_the_destination_cannot_be_replaced() {
     let output = fixture.run("token rotate web --out DIR/directory");
 
     assert_eq!(output.exit, 2, "{}", output.err);
+    assert!(output.err.contains("web was rotated"), "{}", output.err);
     assert!(fixture.is_in_force(kept_file(&output.err)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_output_fails_and_names_the_change_and_its_fix() {
+    let fixture = Fixture::start().await;
+
+    for (stdout, command, name, change) in [
+        (closed_pipe(), "create a --scope read", "a", "created"),
+        (full_disk(), "create b --scope read --json", "b", "created"),
+        (closed_pipe(), "rotate web", "web", "rotated"),
+        (full_disk(), "rotate web --force", "web", "rotated"),
+    ] {
+        let (exit, error) = fixture.run_into(stdout, &fixture.url, &format!("token {command}"));
+
+        assert_eq!(exit, Some(1), "{error}");
+        let what = format!("{name} was {change}, but its new secret is lost");
+        assert!(error.contains(&what), "{error}");
+        let fix = error.split('`').nth(1).unwrap();
+        run(fixture.directory.path(), &fixture.url, fix);
+        assert!(fixture.is_in_force(&fixture.path(&format!("{name}.new.token"))));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_output_does_not_affect_a_secret_in_a_file() {
+    let fixture = Fixture::start().await;
+    let rotate = "token rotate web --overlap 0s --out web.token";
+
+    for (stdout, expected) in [(closed_pipe(), 0), (full_disk(), 1)] {
+        let (exit, error) = fixture.run_into(stdout, &fixture.url, rotate);
+
+        assert_eq!(exit, Some(expected), "{error}");
+        let is_reported = error.contains("web was rotated, and its new secret is in web.token");
+        assert_eq!(is_reported, expected == 1, "{error}");
+        assert!(fixture.is_in_force(&fixture.path("web.token")));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_creation_reports_that_its_output_is_lost() {
+    let fixture = Fixture::start().await;
+    let proxy = LossyProxy::start(&fixture.url, Loss::Responses).await;
+
+    let create = "token create job --scope read --timeout 10s";
+    let (exit, error) = fixture.run_into(closed_pipe(), &proxy.url, create);
+
+    assert_eq!(exit, Some(7), "{error}");
+    assert!(error.contains("may be in force, but it is lost"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rotation_replaces_the_token_file_only_for_the_token_in_it() {
+    let fixture = Fixture::start().await;
+    let created = fixture.run("token create ops --scope admin --out DIR/ops.token");
+    assert_eq!(created.exit, 0, "{}", created.err);
+    fs::copy(fixture.path("admin.token"), fixture.path("copy.token")).unwrap();
+    std::os::unix::fs::symlink("admin.token", fixture.path("link.token")).unwrap();
+
+    // Columns: the rotated token and further options, --token-file, --out and the exit code.
+    for (name, token_file, out, expected) in [
+        ("web", "admin.token", "web.token", 0),
+        ("web", "admin.token", "copy.token", 0),
+        ("ops", "admin.token", "ops.token", 0),
+        ("ops", "ops.token", "ops.token", 0),
+        ("ops --force", "ops.token", "./ops.token", 0),
+        ("web", "admin.token", "admin.token", 2),
+        ("web --force", "link.token", "./admin.token", 2),
+        ("web", "ops.token", "ops.token", 2),
+        ("ops", "admin.token", "admin.token", 2),
+    ] {
+        let read = || fs::read(fixture.path(out)).unwrap();
+        let before = read();
+        let command =
+            format!("token rotate {name} --overlap 0s --token-file {token_file} --out {out}");
+
+        let (exit, error) = fixture.run_into(Stdio::null(), &fixture.url, &command);
+
+        assert_eq!(exit, Some(expected), "{command}: {error}");
+        assert_eq!(read() == before, expected == 2, "{command}");
+        assert!(fixture.is_in_force(&fixture.path(out)), "{command}");
+    }
+    for unchanged in ["copy.token", "ops.token"] {
+        assert!(fixture.is_in_force(&fixture.path(unchanged)), "{unchanged}");
+    }
+}
+
+#[test]
+fn node_certificate_does_not_replace_the_ca() {
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path().to_str().unwrap();
+    assert_eq!(highwater(&["cert", "ca", "--dir", dir]).exit, 0);
+    let read_key = || fs::read(directory.path().join("ca.key")).unwrap();
+    let key = read_key();
+
+    let output = highwater(&["cert", "node", "ca", "--force", "--dir", dir]);
+
+    assert_eq!(output.exit, 2, "{}", output.err);
+    assert_eq!(read_key(), key);
 }

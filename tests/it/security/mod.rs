@@ -3,6 +3,7 @@
 mod admin_address;
 mod audit;
 mod cross_site;
+mod misplaced_secrets;
 mod other_cluster;
 mod quotas;
 mod secrets;

@@ -23,7 +23,7 @@ use crate::sequence::{Registry, Slots};
 use crate::types::build_error::BuildError;
 use crate::types::error::Setback;
 use crate::types::limits::{DEADLINE_MAX, DEADLINE_MIN, NODES_MAX};
-use crate::types::node_url::{DefaultScheme, NodeUrl};
+use crate::types::node_url::DefaultScheme;
 use crate::types::per_process::PerProcess;
 
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
@@ -194,11 +194,7 @@ impl ClientBuilder {
         }
         let scheme = self.default_scheme();
         let member_scheme = scheme.for_members(&self.nodes);
-        let urls = self
-            .nodes
-            .iter()
-            .map(|text| scheme.parse(text))
-            .collect::<Result<Vec<NodeUrl>, _>>()?;
+        let urls = scheme.parse_all(&self.nodes)?;
         let ca_file = self.ca_certificate.as_deref().map(CaFileVerifier::open);
         let ca_file = ca_file.transpose()?.map(Arc::new);
         let security = match &ca_file {

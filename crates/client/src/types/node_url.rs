@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use highwater_common::secrets::redact;
 use reqwest::Url;
 
 /// The address of a node's HTTP API: `http://host:port` or `https://host:port`. The address of a
@@ -35,6 +36,15 @@ impl DefaultScheme {
             return format!("https://{text}").parse();
         }
         Ok(url)
+    }
+
+    /// Parses a list of addresses.
+    pub(crate) fn parse_all(self, texts: &[String]) -> Result<Vec<NodeUrl>, NodeUrlError> {
+        // A comma in a password splits its URL, and only the last part can be recognized.
+        for text in texts.iter().rev().filter(|text| text.contains('@')) {
+            self.parse(text)?;
+        }
+        texts.iter().map(|text| self.parse(text)).collect()
     }
 
     /// Returns the URL of a member that advertises `address`. A member cannot choose the scheme.
@@ -129,10 +139,7 @@ impl FromStr for NodeUrl {
     type Err = NodeUrlError;
 
     fn from_str(text: &str) -> Result<Self, NodeUrlError> {
-        let invalid = |reason| NodeUrlError {
-            text: text.to_owned(),
-            reason,
-        };
+        let invalid = |reason| NodeUrlError::new(text, reason);
         let full = if has_scheme(text) {
             text.to_owned()
         } else {
@@ -173,6 +180,22 @@ impl fmt::Display for NodeUrl {
 pub struct NodeUrlError {
     text: String,
     reason: NodeUrlFault,
+}
+
+impl NodeUrlError {
+    /// Omits everything before an `@`, because a password that is not encoded can have any character.
+    fn new(text: &str, reason: NodeUrlFault) -> Self {
+        match text.rsplit_once('@') {
+            Some((_, host)) => Self {
+                text: redact(&format!("***@{host}")),
+                reason: NodeUrlFault::Parts,
+            },
+            None => Self {
+                text: redact(text),
+                reason,
+            },
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -278,7 +301,7 @@ mod tests {
                 "expected http://HOST:PORT, or http://HOST:PORT/PREFIX for a proxy, without /v1",
             ),
             (
-                "http://me@127.0.0.1:7101",
+                "http://127.0.0.1:7101?a",
                 "expected http://HOST:PORT with no query or user name",
             ),
         ] {

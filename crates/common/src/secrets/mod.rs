@@ -3,8 +3,10 @@
 //! A secret file must not be accessible to other users. On Windows this is neither checked nor
 //! ensured. Nothing in this module prints a secret, not even in `Debug` output or errors.
 
+mod redaction;
 mod token;
 
+pub use redaction::{contains_token, redact};
 pub use token::{PREFIX as TOKEN_PREFIX, TokenSecret, TokenSecretError};
 
 use std::fs::{self, File};
@@ -23,9 +25,16 @@ pub const MODE_ADVICE: &str = "if this process's user owns it, run chmod 600 on 
     it, give it this process's group and run chmod 640 on it; rotate the secret if it may have \
     leaked";
 
+/// The error for a secret in place of its file's path.
+pub const SECRET_AS_PATH: &str = "expected the path of a file, but got a secret; save the secret in \
+    a file with mode 600, and pass that file's path";
+
 /// Returns the contents of a secret file without a byte order mark or surrounding whitespace. Fails
 /// if other users can access the file, or if it is larger than `SECRET_BYTES_MAX`.
 pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
+    if contains_token(&path.to_string_lossy()) && !path.exists() {
+        return Err(SecretError::TokenAsPath);
+    }
     let unreadable = |source| SecretError::Unreadable {
         path: path.to_path_buf(),
         source,
@@ -178,6 +187,9 @@ pub enum SecretError {
         /// The underlying I/O error.
         source: io::Error,
     },
+    /// The path is a token, and names no file.
+    #[error("{SECRET_AS_PATH}")]
+    TokenAsPath,
     /// The file cannot be created or written.
     #[error("cannot write the secret file {}", path.display())]
     Unwritable {

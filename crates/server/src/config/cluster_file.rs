@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use highwater_common::secrets::redact;
 use toml::de::DeValue;
 
 use super::toml_file::{Document, Entry, scalar};
@@ -185,10 +186,13 @@ fn fields<'a, const N: usize>(
 pub fn url_advice(text: &str) -> Option<String> {
     let (scheme, rest) = text.split_once("://")?;
     let authority = rest.split('/').next().unwrap_or_default();
-    let address = match authority.parse::<Address>() {
-        Ok(_) => authority,
+    // A user name or password precedes the last `@`.
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    let address = match host.parse::<Address>() {
+        Ok(_) => host,
         Err(_) => "host:port",
     };
+    let text = redact(text);
     Some(format!(
         "{text:?} is a URL, not an address; drop {scheme}:// and write {address}"
     ))

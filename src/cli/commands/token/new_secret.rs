@@ -1,0 +1,213 @@
+//! Registers a new secret with the cluster and delivers it. The cluster stores only the hash, so
+//! every failure after the registration reports the change and the place of the secret.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::time::Duration;
+
+use highwater_client::{BuildError, Client};
+use highwater_common::secrets::{StagedSecret, TokenSecret, read_token};
+use highwater_common::sequence::TokenName;
+use highwater_common::shell::quote;
+use highwater_common::wire::{ProblemCode, ProblemOutcome, PutTokenBody, TokenBody};
+use highwater_server::table::TokenHash;
+use serde::Serialize;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{SecretArgs, UNKNOWN_OUTCOME_RUNBOOK, warn_unconfirmed};
+use crate::cli::args::{Connect, block_on};
+use crate::cli::diagnostic::{Diagnostic, one_line};
+use crate::cli::error::CliError;
+use crate::cli::output::Output;
+
+const LOST_SECRET_RUNBOOK: &str = "docs/operate/security.md#after-a-lost-secret";
+
+/// The JSON output for a created or rotated token.
+#[derive(Debug, Serialize)]
+struct IssuedToken<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<&'a str>,
+    #[serde(flatten)]
+    body: &'a TokenBody,
+}
+
+/// A secret that the cluster has not registered yet.
+pub(super) struct NewSecret<'a> {
+    secret: TokenSecret,
+    expires_in: Option<Duration>,
+    /// The temporary file and its destination, unless the secret goes to standard output.
+    file: Option<(StagedSecret, &'a Path)>,
+    connect: &'a Connect,
+    /// The start of the command's timeout, which covers all its requests.
+    began: Instant,
+}
+
+impl<'a> NewSecret<'a> {
+    pub(super) fn generate(args: &'a SecretArgs, connect: &'a Connect) -> Result<Self, CliError> {
+        let secret = TokenSecret::generate();
+        // Write the file first. A secret that is registered but cannot be saved would be lost.
+        let stage = |path| StagedSecret::write(path, secret.reveal()).map(|staged| (staged, path));
+        let file = args.out.as_deref().map(stage).transpose();
+        Ok(Self {
+            file: file.map_err(BuildError::Token)?,
+            secret,
+            expires_in: args.expires_in,
+            connect,
+            began: Instant::now(),
+        })
+    }
+
+    /// Returns the destination, if it is the file with which this command authenticates.
+    pub(super) fn replaced_token_file(&self) -> Option<&'a Path> {
+        let identity = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
+        let (_, out) = self.file.as_ref()?;
+        (identity(out)? == identity(self.connect.token_file()?)?).then_some(*out)
+    }
+
+    /// Fails unless `file`, with which this command authenticates, holds the current secret of
+    /// `token`. Any other secret in that file may be the only copy of an admin token.
+    pub(super) fn reject_other_token(
+        &self,
+        client: &Client,
+        token: &TokenBody,
+        file: &Path,
+    ) -> Result<(), CliError> {
+        let name = &token.name;
+        let path = file.display();
+        let rejection = |why: &str| CliError::Input {
+            code: "usage",
+            diagnostic: Diagnostic::new(format_args!("{name} was not rotated"))
+                .because(format_args!("--out would replace {path}, {why}"))
+                .hint("choose another file for --out"),
+        };
+        let other = format!("the --token-file, which does not hold the current secret of {name}");
+        // Only an admin token can have read `token`.
+        if !token.scopes.administer() {
+            return Err(rejection(&other));
+        }
+        // No response has a token's hash. But a repeated creation changes nothing, and succeeds
+        // only with the hash of the current secret.
+        let creation = PutTokenBody {
+            hash: hash(&read_token(file).map_err(BuildError::Token)?),
+            scopes: Some(token.scopes.clone()),
+            limits: Some(token.limits),
+            expires_in_seconds: None,
+            overlap_seconds: None,
+        };
+        let Err(error) = block_on(client.tokens().put_since(self.began, name, &creation))? else {
+            return Ok(());
+        };
+        if error.problem().and_then(ProblemCode::of) == Some(ProblemCode::TokenExists) {
+            return Err(rejection(&other));
+        }
+        // The exit code of an unknown outcome would mean that the new secret may be in force.
+        if error.outcome() == ProblemOutcome::Unknown {
+            let why = format!("and the cluster has not confirmed that it belongs to {name}");
+            return Err(rejection(&why));
+        }
+        Err(error.into())
+    }
+
+    /// Registers the secret's hash with the cluster, and prints the secret or installs its file.
+    pub(super) fn issue(
+        self,
+        client: &Client,
+        name: &TokenName,
+        request: PutTokenBody,
+        output: &Output,
+    ) -> Result<(), CliError> {
+        let request = PutTokenBody {
+            hash: hash(&self.secret),
+            expires_in_seconds: self.expires_in.map(|time| time.as_secs()),
+            ..request
+        };
+        let body = match block_on(client.tokens().put_since(self.began, name, &request))? {
+            Ok(body) => body,
+            Err(error) if error.outcome() == ProblemOutcome::Unknown => {
+                let kept = self.keep(name, output);
+                return Err(CliError::UnconfirmedSecret { error, kept });
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let change = match request.overlap_seconds {
+            Some(_) => format!("{name} was rotated"),
+            None => format!("{name} was created"),
+        };
+        self.deliver(&change, &body, output)?;
+        warn_unconfirmed(&body.unconfirmed, output);
+        Ok(())
+    }
+
+    /// Prints a secret that is in force, or installs its file. An error starts with `change`.
+    fn deliver(self, change: &str, body: &TokenBody, output: &Output) -> Result<(), CliError> {
+        let TokenBody { name, scopes, .. } = body;
+        let Some((staged, path)) = self.file else {
+            let secret = self.secret.reveal();
+            let token = Some(secret);
+            if let Err(cause) = output.secret(secret, &IssuedToken { token, body }) {
+                let what = Diagnostic::new(format_args!("{change}, but its new secret is lost"));
+                return Err(after_change(what.hint(self.replacement(name)), cause));
+            }
+            output.note(format_args!(
+                "{name} ({scopes}): store this secret securely; it will not be shown again"
+            ));
+            return Ok(());
+        };
+        staged.replace().map_err(|error| {
+            let what = Diagnostic::new(format_args!("{change}, but its file was not updated"));
+            after_change(what, BuildError::Token(error).into())
+        })?;
+        let path = path.display();
+        let text = format_args!("{name} ({scopes}) written to {path}");
+        let printed = output.data(text, &IssuedToken { token: None, body });
+        printed.map_err(|cause| {
+            let what = Diagnostic::new(format_args!("{change}, and its new secret is in {path}"));
+            after_change(what, cause)
+        })
+    }
+
+    /// Outputs a secret that may or may not be in force, and returns the advice for the operator.
+    /// The destination file is unchanged, because its secret may be the only valid one.
+    fn keep(self, name: &TokenName, output: &Output) -> String {
+        let place = if let Some((staged, _)) = self.file {
+            format!("is in {}", staged.keep().display())
+        } else {
+            let secret = self.secret.reveal();
+            if let Err(error) = output.secret(secret, &json!({"name": name, "token": secret})) {
+                return format!(
+                    "the new secret may be in force, but it is lost ({}); see {UNKNOWN_OUTCOME_RUNBOOK}",
+                    one_line(&error)
+                );
+            }
+            "was printed to standard output".to_owned()
+        };
+        format!(
+            "the new secret {place} and may be in force; test it before you deploy it or retry: \
+             see {UNKNOWN_OUTCOME_RUNBOOK}"
+        )
+    }
+
+    /// Returns the advice for replacing a lost secret.
+    fn replacement(&self, name: &TokenName) -> String {
+        let file = quote(&format!("{name}.new.token"));
+        let connection = self.connect.arguments();
+        format!(
+            "`highwater token rotate {name} --force --out {file}{connection}` issues another \
+             secret, and immediately revokes any secret that clients still use; see \
+             {LOST_SECRET_RUNBOOK}"
+        )
+    }
+}
+
+/// Returns the error for a failure that follows a change of the token.
+fn after_change(change: Diagnostic, cause: CliError) -> CliError {
+    CliError::AfterChange {
+        diagnostic: change.because(one_line(&cause)),
+        cause: Box::new(cause),
+    }
+}
+
+fn hash(secret: &TokenSecret) -> String {
+    blake3::Hash::from_bytes(TokenHash::of(secret.reveal()).0).to_string()
+}
