@@ -3,19 +3,12 @@
 //! Hibernate's pooled optimizer uses the `increment` ids that end at each value. An advance or an
 //! import leaves room for that block, but a chosen `start` or next value may not.
 
-use highwater_common::sequence::Settings;
 use highwater_common::wire::SequenceBody;
 
-use super::existing::value;
+use super::existing::{settings, value};
 
 /// Returns whether the block that ends at the next value above `used` holds that id.
 pub(crate) fn next_block_holds(sequence: &SequenceBody, used: u64) -> bool {
-    let settings = Settings::new(
-        value(sequence.start),
-        value(sequence.increment),
-        value(sequence.max_value),
-        Settings::MAX_LEASE_DEFAULT,
-    );
     let mark = sequence.high.map_or(0, value).max(used);
-    settings.is_ok_and(|settings| mark < settings.round_up(used))
+    settings(sequence).is_some_and(|settings| mark < settings.round_up(used))
 }

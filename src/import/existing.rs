@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_client::{Client, ClientError, Consistency, ListQuery};
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{SequenceName, Settings};
 use highwater_common::wire::{Number, ProblemCode, SequenceBody};
 
 use super::PAGE_MAX;
@@ -11,6 +11,17 @@ use crate::marks::Mark;
 
 /// The listed sequences that exist, including retired ones.
 pub(crate) type Existing = BTreeMap<SequenceName, SequenceBody>;
+
+/// Returns the settings of a sequence, or `None` if the node has sent invalid ones.
+pub(crate) fn settings(sequence: &SequenceBody) -> Option<Settings> {
+    let settings = Settings::new(
+        value(sequence.start),
+        value(sequence.increment),
+        value(sequence.max_value),
+        u64::from(sequence.max_lease).try_into().ok()?,
+    );
+    Some(settings.ok()?.with_cache(sequence.cache))
+}
 
 /// Reads the first unread name and the page that follows it, until no name is left. Neither a long
 /// list nor a short list for a large cluster takes many requests.

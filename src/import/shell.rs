@@ -1,4 +1,4 @@
-//! Builds the shell commands that the hints of an import suggest.
+//! Builds the shell commands that the hints of an import or a create suggest.
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::CreateBody;
@@ -17,7 +17,7 @@ impl ShellCommands {
     }
 
     /// Returns the command that creates a sequence with these settings.
-    pub(super) fn create(&self, name: &SequenceName, settings: &CreateBody) -> String {
+    pub(crate) fn create(&self, name: &SequenceName, settings: &CreateBody) -> String {
         let numbers = [
             ("start", settings.start),
             ("increment", settings.increment),

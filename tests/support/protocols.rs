@@ -150,7 +150,8 @@ impl Server {
 
     /// Starts a stopped node on new ports. `arguments` replace all earlier ones.
     pub(crate) async fn start_again(self, arguments: &[&str]) -> Self {
-        fs::remove_file(self.path("data/ready.json")).unwrap();
+        // A restored directory has no such file.
+        fs::remove_file(self.path("data/ready.json")).ok();
         Self::start_in(self.directory, self.scheme, arguments).await
     }
 

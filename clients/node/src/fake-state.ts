@@ -73,6 +73,25 @@ function roundUp({ start, increment, max_value }: Settings, used: bigint): bigin
   return used > 0n && next - used < increment && next <= max_value ? next : used;
 }
 
+/** Returns whether a create omits a setting of a retired sequence that is not the default. */
+function resetsSettings(retired: Settings, { time }: Settings, given: Record<string, bigint>): boolean {
+  const omitted = (Object.keys(DEFAULTS) as (keyof typeof DEFAULTS)[]).filter((setting) => !(setting in given));
+  // A request with all other settings selects a counter.
+  if (omitted.length === 0) return false;
+  if (retired.time && !time) return true;
+  const defaults = (retired.time && timeDefaults(`${retired.time.since_ms}:${retired.time.shift}`)) ?? DEFAULTS;
+  return omitted.some((setting) => retired[setting] !== defaults[setting]);
+}
+
+/** Returns the mark with which the first block of the new settings does not overlap the last one. */
+function markWithRoom({ settings: old, high }: FakeSequence, { start, increment, max_value }: Settings): bigint | null {
+  if (high === null || (high === 0n && old.start > 0n)) return high;
+  const tooClose = high + (old.increment > increment ? old.increment : increment) - 1n;
+  const limit = tooClose < max_value ? tooClose : max_value;
+  const skipped = limit < start ? high : limit - ((limit - start) % increment);
+  return skipped > high ? skipped : high;
+}
+
 function advance(name: string, sequence: FakeSequence, to: bigint): HttpResponse {
   const { high: previous, settings } = sequence;
   if (to > settings.max_value) {
@@ -109,7 +128,7 @@ export class FakeState {
     const [name = "", action] = path.split("/").slice(3);
     if (method === "PUT") {
       const defaults = time === undefined ? DEFAULTS : timeDefaults(time);
-      return defaults ? this.#create(name, { ...defaults, ...body }) : reject(400, "invalid_body", "invalid time layout");
+      return defaults ? this.#create(name, defaults, body) : reject(400, "invalid_body", "invalid time layout");
     }
     const sequence = this.#sequences.get(name);
     if (!sequence) return reject(404, "unknown_sequence", "the sequence does not exist");
@@ -120,7 +139,8 @@ export class FakeState {
     return action === "advance" ? advance(name, sequence, to) : this.#lease(name, sequence, count);
   }
 
-  #create(name: string, settings: Settings): HttpResponse {
+  #create(name: string, defaults: Settings, given: Record<string, bigint>): HttpResponse {
+    const settings = { ...defaults, ...given };
     const { start, max_value } = settings;
     if (max_value < start) return reject(400, "invalid_body", `max_value ${max_value} is below start ${start}`);
     const existing = this.#sequences.get(name);
@@ -128,11 +148,14 @@ export class FakeState {
       if (isDeepStrictEqual(existing.settings, settings)) return describe(200, name, existing);
       return reject(409, "sequence_exists", "the sequence already exists with different settings");
     }
+    if (existing && resetsSettings(existing.settings, settings, given)) {
+      return reject(410, "retired", "the sequence is retired, and the request omits settings that it had");
+    }
     const high = existing?.high ?? null;
     if (high !== null && max_value < high) {
       return reject(409, "below_granted", `max_value ${max_value} is below the high-water mark ${high}`);
     }
-    const sequence = { settings, high, retired: false };
+    const sequence = { settings, high: existing ? markWithRoom(existing, settings) : null, retired: false };
     this.#sequences.set(name, sequence);
     return describe(201, name, sequence);
   }

@@ -78,6 +78,16 @@ class _Settings:
         value = self.start if used < self.start else used + (self.start - used) % self.increment
         return value if used > 0 and value - used < self.increment and value <= self.max_value else used
 
+    def is_reset_by(self, body: Mapping[str, Any]) -> bool:
+        """Returns whether a create omits one of these settings that is not the default."""
+        omitted = [field.name for field in dataclasses.fields(self) if body.get(field.name) is None]
+        if omitted == ["time"]:  # a request with all other settings selects a counter
+            return False
+        if self.time and "time" in omitted:
+            return True
+        defaults = self.parse({"time": f"{self.time.since_ms}:{self.time.shift}"} if self.time else {})
+        return any(getattr(self, name) != getattr(defaults, name) for name in omitted)
+
     def count_up_to(self, value: int | None) -> int:
         """Returns the number of the sequence's ids that are not above `value`."""
         if value is None or value < self.start:
@@ -92,6 +102,13 @@ class _Sequence:
     high: int | None = None
     index: int | None = None
     retired: bool = False
+
+    def mark_with_room(self, settings: _Settings) -> int | None:
+        """Returns the mark with which the first block of these settings does not overlap the last one."""
+        if self.high is None or (self.high == 0 and self.settings.start > 0):
+            return self.high
+        skipped = settings.count_up_to(self.high + max(self.settings.increment, settings.increment) - 1)
+        return max(self.high, settings.start + (skipped - 1) * settings.increment) if skipped else self.high
 
     def describe(self) -> dict[str, Any]:
         settings = self.settings
@@ -136,7 +153,7 @@ class FakeNode:
             if action == "advance":
                 return self._advance(name, _integer(body, "to", "invalid_body"), key)
             if method == "PUT":
-                return self._create(name, _Settings.parse(body))
+                return self._create(name, body)
             sequence = self._find(name)
             if method == "DELETE":
                 sequence.retired = True
@@ -155,17 +172,21 @@ class FakeNode:
             raise _Rejection(410, "retired", f"sequence {name} is retired")
         return sequence
 
-    def _create(self, name: str, settings: _Settings) -> Reply:
+    def _create(self, name: str, body: Mapping[str, Any]) -> Reply:
+        settings = _Settings.parse(body)
         sequence = self._sequences.get(name)
         if sequence is not None and not sequence.retired:
             if sequence.settings != settings:
                 raise _Rejection(409, "sequence_exists", f"sequence {name} already exists with different settings")
             return Reply(200, sequence.describe())
+        if sequence is not None and sequence.settings.is_reset_by(body):
+            raise _Rejection(410, "retired", f"sequence {name} is retired, and the request omits settings that it had")
         sequence = self._sequences.setdefault(name, _Sequence(name, settings))
         if settings.max_value < (sequence.high or 0):
             detail = f"max_value {settings.max_value} is below the high-water mark {sequence.high}"
             raise _Rejection(409, "below_granted", detail)
-        # A recreated sequence keeps its high-water mark.
+        # A recreated sequence continues above its high-water mark.
+        sequence.high = sequence.mark_with_room(settings)
         sequence.settings = settings
         sequence.retired = False
         return Reply(201, sequence.describe())

@@ -58,16 +58,6 @@ fn with_reference(url: &str, error: &str) -> String {
     format!("{error}{}", entry.unwrap_or_default()).replace('\n', " ")
 }
 
-/// Replaces the placeholder after each option with the value in the output of `sequence show`.
-fn with_settings(command: &str, shown: &str) -> String {
-    let mut command = command.to_owned();
-    for (setting, value) in shown.lines().filter_map(|line| line.split_once(' ')) {
-        let option = format!("--{}", setting.replace('_', "-"));
-        command = command.replace(&format!("{option} N"), &format!("{option} {value}"));
-    }
-    command
-}
-
 #[tokio::test]
 async fn advice_for_a_retired_sequence_keeps_its_settings_and_its_blocks_apart() {
     let directory = tempfile::tempdir().unwrap();
@@ -85,14 +75,10 @@ async fn advice_for_a_retired_sequence_keeps_its_settings_and_its_blocks_apart()
         succeed(&url, &format!("sequence retire {name}"));
 
         let advice = with_reference(&url, &run(&url, &format!("lease {name}")).err);
-        let shown = succeed(&url, &format!("sequence show {name}"));
-        let create = suggested_commands(&advice).find(|it| it.starts_with("sequence create"));
-        let mut create = with_settings(create.unwrap(), &shown).replace("NAME", name);
-        let layout = shown.lines().find_map(|line| line.strip_prefix("time "));
-        if let Some(layout) = layout.filter(|_| advice.contains("`--time LAYOUT`")) {
-            create = format!("{create} --time {layout}");
-        }
-        succeed(&url, &create);
+        let bare = suggested_commands(&advice).find(|it| it.starts_with("sequence create"));
+        let error = run(&url, &bare.unwrap().replace("NAME", name)).err;
+        let create = suggested_commands(&error).next().unwrap();
+        succeed(&url, create);
 
         assert!(held_block + 50 <= next_id(&url, name), "{create}");
         let after = json(&url, &format!("sequence show {name}"));

@@ -1,11 +1,16 @@
-//! Advances, imports and floors leave room for the block of ids that ends at the next value.
+//! Every way to continue a sequence leaves room for the block of ids that ends at the next value.
+
+use std::fs;
 
 use highwater::client::FakeCluster;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::imports::Fixture;
+use crate::support::backup::run_restore;
 use crate::support::cli::{highwater, highwater_with_stdin};
 use crate::support::cluster::send;
+use crate::support::protocols::Server;
+use crate::support::redis::Wire;
 
 /// The `start`, the `increment`, the highest used id, and the resulting mark and next value.
 const CASES: [[u64; 5]; 9] = [
@@ -134,13 +139,69 @@ async fn dump_continues_with_the_next_value_of_its_source_unless_that_block_has_
 }
 
 #[tokio::test]
-async fn advance_above_the_last_value_exhausts_the_sequence_without_an_error() {
+async fn advance_above_the_last_value_exhausts_the_sequence_and_a_higher_maximum_leaves_room() {
     let node = Fixture::start().await;
-    node.run("sequence create p --increment 50 --max-value 1000", "", 0);
 
-    let advanced = node.run("sequence advance p 990", "", 0);
+    for (name, used, max_value, mark, next) in [
+        ("last", 951, "2000", 951, 1_001),
+        ("above", 990, "2000", 1_001, 1_051),
+        (
+            "wide",
+            990,
+            "9007199254740992 --allow-string-ids",
+            1_001,
+            1_051,
+        ),
+    ] {
+        node.run(
+            &format!("sequence create {name} --increment 50 --max-value 1000"),
+            "",
+            0,
+        );
+        let advanced = node.run(&format!("sequence advance {name} {used}"), "", 0);
+        assert_eq!(advanced.out, format!("{name} advanced to {used}\n"));
 
-    assert_eq!(advanced.out, "p advanced to 990\n");
+        let altered = node.run(
+            &format!("sequence alter {name} --json --max-value {max_value}"),
+            "",
+            0,
+        );
+
+        let high = &serde_json::from_str::<Value>(&altered.out).unwrap()["high"];
+        assert!(
+            *high == json!(mark) || *high == json!(mark.to_string()),
+            "{name}: {high}"
+        );
+        assert_eq!(node.next(name), next);
+    }
+}
+
+#[tokio::test]
+async fn redis_set_rounds_like_an_advance_and_can_be_repeated() {
+    let rules = "--auto-create-prefix=one:*,fifty:* increment=50";
+    let server = Server::start(&[rules]).await;
+    let mut wire = Wire::connect(server.address("redis")).await;
+    server.cli("sequence create one").await;
+    server.cli("sequence create fifty --increment 50").await;
+    server.cli("sequence create exact --increment 50").await;
+
+    for (set, name, used, next) in [
+        ("SET", "one", 1_000, 1_001),
+        ("SET", "one:new", 1_000, 1_001),
+        ("SET", "exact", 1_001, 1_051),
+        ("SET", "fifty:zero", 0, 1),
+        ("SET", "fifty", 1_000, 1_051),
+        ("SET", "fifty:new", 952, 1_051),
+        ("SETNX", "fifty:absent", 1_000, 1_051),
+    ] {
+        wire.call(&format!("{set} {name} {used}")).await;
+
+        wire.expect(&[
+            (&format!("SET {name} {used}"), "+OK"),
+            (&format!("INCR {name}"), &format!(":{next}")),
+        ])
+        .await;
+    }
 }
 
 #[tokio::test]
@@ -174,12 +235,6 @@ async fn create_notes_a_first_block_that_may_hold_used_ids() {
     assert!(!notes("even --start 2 --increment 2"));
     assert!(!notes("plain --start 1001"));
     assert!(notes("r --start 1001 --increment 50"));
-    node.run("sequence advance plain 2000", "", 0);
-    node.run("sequence retire plain", "", 0);
-    assert!(notes("plain --increment 50"));
-
-    node.run("sequence advance plain 2000", "", 0);
-    assert_eq!(node.next("plain"), 2_051);
 }
 
 #[tokio::test]
@@ -206,5 +261,44 @@ async fn floor_leaves_room_in_sequences_that_the_backup_has_or_lacks() {
 
     for prefix in ["saved", "created", "imported"] {
         assert_next_values(&node, prefix);
+    }
+}
+
+#[tokio::test]
+async fn rule_leaves_room_above_a_floor() {
+    let mut server = Server::start_with_tokens(&[]).await;
+    let token = server.create_token("w", "--scope lease:*").await;
+    server.cli("backup saved").await;
+    server.stop().await;
+    fs::remove_dir_all(server.path("data")).unwrap();
+    let cases = [
+        // The next block is already above the floor.
+        ("one:a", "PING", 1_000, 1_001),
+        ("fifty:a", "PING", 1_001, 1_051),
+        // The next block would hold it, whether a lease or another command creates the name.
+        ("fifty:b", "PING", 1_000, 1_051),
+        ("fifty:c", "SETNX fifty:c 0", 1_000, 1_051),
+    ];
+    let floors = cases.map(|(name, _, floor, _)| format!("--floor={name}={floor}"));
+    let choices = Vec::from_iter(floors.iter().map(String::as_str).chain(["--yes"]));
+    let restored = run_restore(&server.path("saved"), &server.path("data"), &choices);
+    assert_eq!(restored.exit, 0, "{}", restored.err);
+    let options = [
+        "--admin-token-file=admin.token",
+        "--leaf-token-file=admin.token",
+        "--auto-create-prefix=one:*,fifty:* increment=50",
+    ];
+    let server = server.start_again(&options).await;
+    let mut wire = Wire::connect(server.address("redis")).await;
+    wire.expect(&[(&format!("AUTH {token}"), "+OK")]).await;
+
+    for (name, before, _, next) in cases {
+        wire.call(before).await;
+
+        assert_eq!(
+            wire.call(&format!("INCR {name}")).await,
+            format!(":{next}"),
+            "{name}"
+        );
     }
 }

@@ -109,7 +109,8 @@ async fn time_based_sequence_gets_a_margin_only_after_it_is_created_again() {
     node.run("sequence import - --margin 100", &list(50), 2);
 
     node.run("sequence retire p", "", 0);
-    node.run("sequence create p --start 151", "", 0);
+    let counter = "--start 151 --increment 1 --column js --cache 0 --max-lease 1000000";
+    node.run(&format!("sequence create p {counter}"), "", 0);
     node.run("sequence import - --margin 100", &list(50), 0);
     assert_eq!(node.next("p"), 151);
 }
@@ -292,7 +293,8 @@ fn shard_dumps(directory: &Path, last_values: &[u64]) -> String {
 
 #[tokio::test]
 async fn hint_for_interleaved_shards_leads_to_consecutive_ids() {
-    for first_run in ["", " --dry-run"] {
+    // A sequence that is created again leaves room for its old increment.
+    for (first_run, ids) in [("", "909\n910\n"), (" --dry-run", "906\n907\n")] {
         let node = Fixture::start().await;
         let directory = tempfile::tempdir().unwrap();
         let import = format!(
@@ -314,7 +316,7 @@ async fn hint_for_interleaved_shards_leads_to_consecutive_ids() {
         let flag = flag.lines().next().unwrap();
         let merged = node.run(&format!("{import} {flag}"), "", 0);
         assert!(!merged.err.contains("interleaved"), "{}", merged.err);
-        assert_eq!(node.run("next orders 4", "", 0).out, "906\n907\n908\n909\n");
+        assert_eq!(node.run("next orders 2", "", 0).out, ids);
         assert_eq!(node.next("blocks"), 101);
         assert!(
             node.run("sequence show orders", "", 0)

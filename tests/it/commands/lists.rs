@@ -120,7 +120,7 @@ async fn mark_applies_to_each_existing_spelling_and_keeps_the_increment() {
     ];
     assert_eq!(
         names.map(next),
-        ["11", "21", "31", "31", "41", "51", "1101", "101"]
+        ["11", "21", "31", "31", "41", "51", "1101", "151"]
     );
     assert_eq!(["public.a", "b", "d", "public.e"].map(next), [""; 4]);
     for (name, exit) in [("c", 0), ("a", 4)] {

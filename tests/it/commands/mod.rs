@@ -19,6 +19,7 @@ mod lists;
 mod lossy_proxy;
 mod pin;
 mod prepare;
+mod recreation;
 mod sequences;
 mod shell;
 mod slow_changes;

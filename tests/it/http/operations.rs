@@ -407,7 +407,7 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
     assert_eq!((created.status, equal.status), (201, 200));
     assert_eq!(
         (&created.json()["retired"], &created.json()["high"]),
-        (&json!(false), &json!(10))
+        (&json!(false), &json!(11))
     );
     assert_rejected(
         &other,
@@ -415,7 +415,7 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
         "sequence_exists",
         "the sequence already exists with different settings",
     );
-    assert_eq!(next.json()["first"], json!(11));
+    assert_eq!(next.json()["first"], json!(16));
 }
 
 #[tokio::test]

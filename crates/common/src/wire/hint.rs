@@ -3,8 +3,8 @@
 //! A node sends the HTTP wording, and the command line looks up its own by the whole text.
 //! `NAME` stands for the sequence.
 //!
-//! No hint offers a command that creates a sequence. A node does not know the settings that the
-//! clients rely on, or whether the name has issued ids elsewhere.
+//! None of them offers a command that creates a sequence. A node does not know the settings that
+//! the clients rely on, or whether the name has issued ids elsewhere.
 
 use super::ProblemCode;
 

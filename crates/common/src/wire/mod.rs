@@ -13,6 +13,7 @@ mod import;
 mod key;
 mod number;
 mod purge;
+mod recreation;
 #[cfg(feature = "test-util")]
 mod schema;
 mod token;

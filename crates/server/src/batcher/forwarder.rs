@@ -311,6 +311,10 @@ impl InFlightBatch {
         }
     }
 
+    fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.waiting.iter().flat_map(PendingRequest::commands)
+    }
+
     fn has_waiters(&self) -> bool {
         self.waiting
             .iter()
@@ -336,12 +340,9 @@ impl InFlightBatch {
             // until the last deadline.
             Some(frozen) => (frozen.clone(), last),
             None => {
-                let commands = self.waiting.iter();
-                let commands = commands.map(|pending| pending.command.clone());
-                (
-                    encode(commands.collect(), self.header),
-                    propose_by(first, timing),
-                )
+                let mut commands = Vec::with_capacity(self.waiting.len());
+                commands.extend(self.commands().cloned());
+                (encode(commands, self.header), propose_by(first, timing))
             }
         };
         let traced = self.waiting.iter().filter_map(|pending| pending.traced);
@@ -374,8 +375,13 @@ impl InFlightBatch {
     }
 
     fn complete(self, BatchResult { entry, outcomes }: BatchResult) -> Delivery {
-        if self.waiting.len() == outcomes.len() {
-            for (pending, outcome) in self.waiting.into_iter().zip(outcomes) {
+        if self.commands().count() == outcomes.len() {
+            let mut outcomes = outcomes.into_iter();
+            let mut waiting = self.waiting.into_iter();
+            while let Some((pending, outcome)) = waiting.next().zip(outcomes.next()) {
+                if pending.follow_up.is_some() {
+                    outcomes.next();
+                }
                 pending.respond(Ok(Committed { outcome, entry }));
             }
         } else {
@@ -484,6 +490,7 @@ mod tests {
                     sequence: "p".parse().unwrap(),
                     to: 1,
                 },
+                follow_up: None,
                 permit: Arc::clone(&budget).try_acquire_owned().unwrap(),
                 deadline: Instant::now(),
                 send_state: Arc::default(),

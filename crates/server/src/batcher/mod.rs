@@ -133,24 +133,31 @@ impl Handle {
         command: Command,
         deadline: Instant,
     ) -> Result<Committed, SubmitError> {
-        self.submit_unless_abandoned(command, deadline, None).await
+        self.submit_unless_abandoned(command, None, deadline, None)
+            .await
     }
 
     /// Submits a command like [`Handle::submit`], but starts no send once `abandoned` is cancelled.
     /// The client may have sent the command to another node and made further changes since, which
     /// a late duplicate would undo.
+    ///
+    /// The same entry applies `follow_up` directly after the command, whatever the command's outcome.
     pub(crate) async fn submit_unless_abandoned(
         &self,
         command: Command,
+        follow_up: Option<Box<Command>>,
         deadline: Instant,
         abandoned: Option<&CancellationToken>,
     ) -> Result<Committed, SubmitError> {
         let send_state = Arc::new(SendState::default());
         let (reply, response) = oneshot::channel();
-        let bytes = u32::try_from(encoded_len(&command)).unwrap_or(u32::MAX);
+        let bytes =
+            encoded_len(&command).saturating_add(follow_up.as_deref().map_or(0, encoded_len));
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         let permit = Arc::clone(&self.byte_budget).try_acquire_many_owned(bytes);
         let pending = PendingRequest {
             command,
+            follow_up,
             permit: permit.map_err(|_full| SubmitError::Overloaded)?,
             deadline,
             send_state: Arc::clone(&send_state),

@@ -39,17 +39,20 @@ impl Queue {
     /// Forms a batch from `first` and as many queued requests as fit.
     pub(super) fn fill(&mut self, first: PendingRequest) -> Vec<PendingRequest> {
         let mut room = BATCH_BYTES_MAX - ENVELOPE_BYTES;
+        let mut slots = BATCH_COMMANDS_MAX;
         let mut waiting = Vec::new();
         let mut next = Some(first);
         while let Some(pending) = next {
             let size = pending.permit.num_permits();
-            if room < size {
+            let commands = pending.commands().count();
+            if room < size || slots < commands {
                 self.held.push_front(pending);
                 break;
             }
             room -= size;
+            slots -= commands;
             waiting.push(pending);
-            if waiting.len() == BATCH_COMMANDS_MAX {
+            if slots == 0 {
                 break;
             }
             next = self.try_next();
@@ -202,6 +205,7 @@ mod tests {
         let budget = Arc::new(Semaphore::new(size));
         PendingRequest {
             command,
+            follow_up: None,
             permit: budget
                 .try_acquire_many_owned(size.try_into().unwrap())
                 .unwrap(),
@@ -210,6 +214,22 @@ mod tests {
             traced: None,
             reply: oneshot::channel().0,
         }
+    }
+
+    #[test]
+    fn follow_up_stays_with_its_command_and_counts_toward_the_limit() {
+        let (_sender, receiver) = mpsc::channel(1);
+        let mut queue = Queue::new(receiver);
+        let pair = |_| PendingRequest {
+            follow_up: Some(Box::new(grant())),
+            ..pending(grant())
+        };
+        queue.put_back((0..BATCH_COMMANDS_MAX).map(pair).collect());
+
+        let batch = queue.fill(pending(grant()));
+
+        let commands = batch.iter().flat_map(PendingRequest::commands);
+        assert_eq!(commands.count(), BATCH_COMMANDS_MAX - 1);
     }
 
     /// Returns the batches that form if all `commands` are queued beforehand.

@@ -1,5 +1,6 @@
 //! A request inside the batcher: its command, its deadline and whether it has been sent.
 
+use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -16,7 +17,9 @@ use crate::telemetry::trace::Span;
 #[derive(Debug)]
 pub(super) struct PendingRequest {
     pub(super) command: Command,
-    /// The command's share of the batcher's byte budget: one permit per encoded byte.
+    /// A command that directly follows `command` in its batch. Its outcome is discarded.
+    pub(super) follow_up: Option<Box<Command>>,
+    /// The commands' share of the batcher's byte budget: one permit per encoded byte.
     pub(super) permit: OwnedSemaphorePermit,
     pub(super) deadline: Instant,
     pub(super) send_state: Arc<SendState>,
@@ -26,6 +29,10 @@ pub(super) struct PendingRequest {
 }
 
 impl PendingRequest {
+    pub(super) fn commands(&self) -> impl Iterator<Item = &Command> {
+        iter::once(&self.command).chain(self.follow_up.as_deref())
+    }
+
     pub(super) fn respond(self, result: Result<Committed, SubmitError>) {
         // A waiter that is gone has already reported its own result.
         drop(self.reply.send(result));

@@ -11,7 +11,7 @@ use std::iter;
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 
 use super::error::unexpected_outcome;
-use super::{Created, DryRun, Permission, RequestContext, Service, ServiceError};
+use super::{Create, Created, DryRun, Permission, RequestContext, Service, ServiceError};
 use crate::config::Protocol;
 use crate::table::{Command, GrantPart, GrantParts, Outcome, Refusal, Table};
 
@@ -58,12 +58,12 @@ impl Service {
     }
 
     /// Creates a sequence that [follows its rule](Self::follows_rule), which needs only the scope of
-    /// a lease. Without the admin scope, it does not round a restore's floor.
+    /// a lease.
     pub(crate) async fn create_by_rule(
         &self,
         context: RequestContext<'_>,
         sequence: SequenceName,
-        settings: Settings,
+        mut settings: Settings,
     ) -> Result<Created, ServiceError> {
         let caller = context.caller;
         let is_admin = caller.check(Permission::Admin).is_ok();
@@ -71,9 +71,8 @@ impl Service {
             Some(token) if !is_admin => token,
             // An admin, or any client of a node without tokens, has no limits to charge.
             _ => {
-                return self
-                    .create(context, sequence, settings, None, DryRun::No)
-                    .await;
+                let create = Create::of_listener(sequence, settings);
+                return self.create(context, create, DryRun::No).await;
             }
         };
         caller.check_sequence(Permission::Lease, &sequence)?;
@@ -86,6 +85,10 @@ impl Service {
         if let Ok(count) = RangeCount::try_from(skipped.min(u32::MAX.into())) {
             let sequence = sequence.clone();
             caller.charge_ids(iter::once(&GrantPart { sequence, count }), context.urgency)?;
+        }
+        if self.may_need_room(settings) {
+            let table = self.table_for_write(context.deadline).await?;
+            settings = self.start_above_floor(&table, &sequence, settings)?;
         }
         let command = Command::CreateWithToken {
             token,
@@ -112,17 +115,26 @@ impl Service {
             .map(|part| self.settings_for(&part.sequence, protocol));
         let first = all.next().flatten();
         // If all names get the same settings, it does not matter which of them are missing.
-        if all.all(|settings| settings == first) {
+        let may_need_room = first.is_some_and(|settings| self.may_need_room(settings));
+        if all.all(|settings| settings == first) && !may_need_room {
             return Ok(first);
         }
-        // A stale table suffices here, because a name that it has never becomes unused again.
-        let choose = |table: &Table| self.settings_of_unused(table, parts, protocol);
-        if let Ok(settings) = self.consensus.tables().with_table(choose) {
+        // A stale table suffices here, because a name that it has never becomes unused again. It has
+        // the floors once it has applied anything.
+        let (stale, last_applied) = self.consensus.tables().table_at();
+        if last_applied.is_some()
+            && let Ok(settings) = self.settings_of_unused(&stale, parts, protocol)
+        {
             return Ok(settings);
         }
         // Only a table that has all committed entries may reject the request.
         let table = Box::pin(self.table_for_write(context.deadline)).await?;
-        choose(&table)
+        self.settings_of_unused(&table, parts, protocol)
+    }
+
+    /// Returns whether a restore's floor could be inside the first block of a new sequence.
+    fn may_need_room(&self, settings: Settings) -> bool {
+        settings.increment().get() > 1 && self.may_have_restore_steps()
     }
 
     /// Returns the settings of the names that `table` lacks, or `None` if it lacks none.
@@ -142,7 +154,9 @@ impl Service {
             let Some(settings) = self.settings_for(&part.sequence, protocol) else {
                 return Err(ServiceError::Refused(Refusal::UnknownSequence).at(Some(position)));
             };
-            // The command would create this name with the settings of another rule.
+            let settings = self.start_above_floor(table, &part.sequence, settings);
+            let settings = settings.map_err(|error| error.at(Some(position)))?;
+            // The command would create this name with the settings of another.
             if chosen.is_some_and(|chosen| chosen != settings) {
                 return Err(ServiceError::MixedAutoCreate.at(Some(position)));
             }

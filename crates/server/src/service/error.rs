@@ -4,8 +4,8 @@
 //! request was not applied and changed nothing (I5), or its outcome is unknown. A front end must
 //! keep these two distinct in its own error format.
 
-use highwater_common::sequence::IdForm;
-use highwater_common::wire::{Problem, ProblemCode, ProblemOutcome, hint};
+use highwater_common::sequence::{IdForm, SequenceName};
+use highwater_common::wire::{CreateBody, Problem, ProblemCode, ProblemOutcome, hint};
 
 use super::purge::UnsafePurge;
 use super::quota::QuotaError;
@@ -39,6 +39,12 @@ pub(crate) enum ServiceError {
          with a max_value above {max_value}"
     )]
     RecreatedWider { max_value: u64 },
+    #[error("the sequence is retired, and the request omits settings that it had")]
+    OmitsSettings {
+        sequence: SequenceName,
+        /// The request with those settings.
+        complete: Box<CreateBody>,
+    },
     #[error(
         "the sequence is ahead of the clock, and after a restore this change would put it years ahead"
     )]
@@ -153,11 +159,16 @@ impl ServiceError {
         }
     }
 
-    /// Adds the fields that clients and other nodes act on.
+    /// Adds the fields that clients and other nodes act on, and a hint that depends on the request.
     pub(crate) fn add_facts(&self, problem: &mut Problem) {
         match self {
             Self::At { error, .. } => error.add_facts(problem),
             Self::NoCluster => problem.waiting_for_cluster = true,
+            Self::OmitsSettings { sequence, complete } => {
+                let body = serde_json::to_string(complete).unwrap_or_default();
+                problem.hint =
+                    format!("to keep them, send PUT /v1/sequences/{sequence} with the body {body}");
+            }
             Self::Quota(QuotaError::Ids { limit, .. }) => {
                 problem.ids_per_second = Some(limit.get());
             }
@@ -173,6 +184,7 @@ impl ServiceError {
             Self::ExhaustedAsNumbers(_) => kind(ProblemCode::Exhausted, hint::WIDEN_EXHAUSTED),
             Self::MixedAutoCreate => kind(ProblemCode::UnknownSequence, hint::CREATE_SEPARATELY),
             Self::RecreatedWider { .. } => kind(ProblemCode::Retired, hint::RECREATE_THEN_WIDEN),
+            Self::OmitsSettings { .. } => kind(ProblemCode::Retired, hint::RECREATE),
             Self::SkipsYears => kind(
                 ProblemCode::InvalidBody,
                 "keep its workers stopped, and retry when the clock has passed every id that was \

@@ -67,7 +67,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::auth::{Caller, Permission, now_ms};
-pub(crate) use self::blocks::Rounding;
+pub(crate) use self::blocks::{Rounding, starting_above};
 pub(crate) use self::cluster::NotReady;
 pub(crate) use self::error::ServiceError;
 pub(crate) use self::handle::ServiceHandle;
@@ -75,7 +75,9 @@ pub(crate) use self::idempotency::Execution;
 pub(crate) use self::lease::{ChargedLease, GrantedLease, Leased};
 pub(crate) use self::positions::Positioned;
 pub(crate) use self::reads::{Consistency, ListQuery, Page, SequenceStatus};
-pub(crate) use self::sequences::{Advance, AdvancePurpose, Advanced, Alter, Created, DryRun};
+pub(crate) use self::sequences::{
+    Advance, AdvancePurpose, Advanced, Alter, Create, Created, DryRun,
+};
 pub(crate) use self::spellings::{Choice, Creation, KeyType, Row, Spellings};
 pub(crate) use self::tokens::TokenUses;
 pub(crate) use crate::consensus::{MemberChange, Stall};

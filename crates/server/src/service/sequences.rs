@@ -3,17 +3,18 @@
 
 use futures::{StreamExt as _, stream};
 use highwater_common::sequence::{IdForm, SequenceName, Settings, TimeLayout};
-use highwater_common::wire::{IdempotencyKey, ProblemOutcome};
+use highwater_common::wire::{CreateBody, IdempotencyKey, ProblemOutcome};
 use serde::Deserialize;
 
+use super::blocks::{mark_after_alter, mark_after_create};
 use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
 use super::quota::QuotaError;
 use super::{Execution, Permission, RequestContext, Rounding, Service, ServiceError};
 use crate::batcher::SubmitError;
 use crate::table::{
-    Changes, Command, ImportOutcome, ImportParts, KeyedReply, Outcome, RedoError, Refusal,
-    Sequence, Table,
+    Changes, Command, ImportOutcome, ImportPart, ImportParts, KeyedReply, Outcome, RedoError,
+    Refusal, Sequence, Table,
 };
 
 /// The number of an import's advances that share a commit and a read.
@@ -36,6 +37,55 @@ impl TryFrom<String> for DryRun {
             "true" => Ok(Self::Yes),
             "false" => Ok(Self::No),
             _ => Err(format!("expected true or false, got {text:?}")),
+        }
+    }
+}
+
+/// A request to create a sequence, or to continue a retired one.
+#[derive(Debug)]
+pub(crate) struct Create<'a> {
+    pub(crate) sequence: SequenceName,
+    pub(crate) settings: Settings,
+    pub(crate) time: Option<TimeLayout>,
+    /// The body of an HTTP request, which must not omit a retired sequence's settings.
+    pub(crate) body: Option<&'a CreateBody>,
+}
+
+impl Create<'_> {
+    /// Returns the request of a listener. As in a database, `CREATE` after `DROP` keeps no setting.
+    pub(crate) fn of_listener(sequence: SequenceName, settings: Settings) -> Self {
+        Self {
+            sequence,
+            settings,
+            time: None,
+            body: None,
+        }
+    }
+
+    /// Fails if the request would silently reset a setting of this retired sequence.
+    fn check_complete(&self, retired: &Sequence) -> Result<(), ServiceError> {
+        let Some(body) = self.body else {
+            return Ok(());
+        };
+        match body.completed_from(retired.settings, retired.time) {
+            Some(complete) => Err(ServiceError::OmitsSettings {
+                sequence: self.sequence.clone(),
+                complete: Box::new(complete),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    fn command(&self) -> Command {
+        let sequence = self.sequence.clone();
+        let settings = self.settings;
+        match self.time {
+            Some(layout) => Command::CreateTimeBased {
+                sequence,
+                settings,
+                layout,
+            },
+            None => Command::Create { sequence, settings },
         }
     }
 }
@@ -115,49 +165,39 @@ impl Service {
     pub(crate) async fn create(
         &self,
         context: RequestContext<'_>,
-        sequence: SequenceName,
-        settings: Settings,
-        time: Option<TimeLayout>,
+        create: Create<'_>,
         dry_run: DryRun,
     ) -> Result<Created, ServiceError> {
-        if time.is_none()
-            && let Some(created) = self
-                .create_above_floor(context, &sequence, settings, dry_run)
-                .await?
+        self.authorize_change(context).await?;
+        // A stale table may lack the sequence's retirement.
+        let table = self.table_for_write(context.deadline).await?;
+        let name = &create.sequence;
+        let mut mark = None;
+        if let Some(retired) = table.get(name).filter(|found| found.retired) {
+            create.check_complete(&retired)?;
+            mark = mark_after_create(&retired, create.settings);
+        }
+        if create.time.is_none()
+            && let Some(part) = self.import_above_floor(&table, name, create.settings)
+            && let Some(created) = self.create_by_import(context, part, dry_run).await?
         {
             return Ok(created);
         }
-        let command = match time {
-            Some(layout) => Command::CreateTimeBased {
-                sequence,
-                settings,
-                layout,
-            },
-            None => Command::Create { sequence, settings },
-        };
-        match self.execute(context, command, dry_run).await? {
+        let executed = self.execute_with_mark(context, create.command(), name, mark, dry_run);
+        match executed.await? {
             Outcome::Created { fresh, sequence } => Ok(Created { fresh, sequence }),
             _ => Err(unexpected_outcome()),
         }
     }
 
-    /// Creates a counter by an import if a restore's floor would leave it no room for a block.
-    /// Returns `None` if it has not created the counter.
-    async fn create_above_floor(
+    /// Creates a counter with a mark. Returns `None` if it exists.
+    async fn create_by_import(
         &self,
         context: RequestContext<'_>,
-        name: &SequenceName,
-        settings: Settings,
+        part: ImportPart,
         dry_run: DryRun,
     ) -> Result<Option<Created>, ServiceError> {
-        if !self.may_have_restore_steps() {
-            return Ok(None);
-        }
-        self.authorize_change(context).await?;
-        let table = self.table_for_write(context.deadline).await?;
-        let Some(part) = self.import_above_floor(&table, name, settings) else {
-            return Ok(None);
-        };
+        let settings = part.settings;
         let parts = vec![part]
             .try_into()
             .map_err(|_length| unexpected_outcome())?;
@@ -187,8 +227,7 @@ impl Service {
         alter: &Alter,
         dry_run: DryRun,
     ) -> Result<Sequence, ServiceError> {
-        self.execute_alter(context, alter.command(None), dry_run)
-            .await
+        self.execute_alter(context, alter, None, dry_run).await
     }
 
     /// Alters a sequence, and lets its ids become JSON strings. Only a change that does so raises
@@ -199,24 +238,33 @@ impl Service {
         alter: &Alter,
         dry_run: DryRun,
     ) -> Result<Sequence, ServiceError> {
-        let command = match self.alter(context, alter, DryRun::Yes).await {
-            Ok(_) => alter.command(None),
+        let id_form = match self.alter(context, alter, DryRun::Yes).await {
+            Ok(_) => None,
             Err(ServiceError::Refused(Refusal::FormFixed {
                 id_form: IdForm::Number,
                 ..
-            })) => alter.command(Some(IdForm::Text)),
+            })) => Some(IdForm::Text),
             Err(error) => return Err(error),
         };
-        self.execute_alter(context, command, dry_run).await
+        self.execute_alter(context, alter, id_form, dry_run).await
     }
 
     async fn execute_alter(
         &self,
         context: RequestContext<'_>,
-        command: Command,
+        alter: &Alter,
+        id_form: Option<IdForm>,
         dry_run: DryRun,
     ) -> Result<Sequence, ServiceError> {
-        match self.execute(context, command, dry_run).await? {
+        self.authorize_change(context).await?;
+        let name = &alter.sequence;
+        let mut mark = None;
+        if let Some(max_value) = alter.changes.max_value {
+            let found = self.table_for_write(context.deadline).await?.get(name);
+            mark = found.and_then(|found| mark_after_alter(&found, max_value));
+        }
+        let executed = self.execute_with_mark(context, alter.command(id_form), name, mark, dry_run);
+        match executed.await? {
             Outcome::Altered { sequence } => Ok(sequence),
             _ => Err(unexpected_outcome()),
         }
@@ -449,6 +497,35 @@ impl Service {
         self.execute_unadjusted(context, command, dry_run).await
     }
 
+    /// Executes an authorized create or alter, and raises the sequence's mark to `mark`, if any,
+    /// before a lease can see the change.
+    async fn execute_with_mark(
+        &self,
+        context: RequestContext<'_>,
+        command: Command,
+        name: &SequenceName,
+        mark: Option<u64>,
+        dry_run: DryRun,
+    ) -> Result<Outcome, ServiceError> {
+        let command = self.prepare_redo(command, context).await?;
+        let mut outcome = match mark.filter(|_| dry_run == DryRun::No) {
+            Some(to) => {
+                self.check_first_layout(context, &command).await?;
+                // If the change is rejected, so is the advance: the sequence stays retired, or its
+                // `max_value` stays below the target.
+                let sequence = name.clone();
+                let advance = Command::Advance { sequence, to };
+                let submitted = self.submit_with_follow_up(command, advance, context);
+                unless_refused(submitted.await?)?
+            }
+            None => self.execute_unadjusted(context, command, dry_run).await?,
+        };
+        if let Outcome::Created { sequence, .. } | Outcome::Altered { sequence } = &mut outcome {
+            sequence.high = sequence.high.max(mark);
+        }
+        Ok(outcome)
+    }
+
     /// Submits or evaluates an authorized command, whether or not a restore is pending.
     async fn execute_unadjusted(
         &self,
@@ -456,21 +533,25 @@ impl Service {
         command: Command,
         dry_run: DryRun,
     ) -> Result<Outcome, ServiceError> {
-        // An invalid layout must not raise the feature level, which would rule out a downgrade.
-        if command.sets_layout() && self.consensus.tables().level() < command.required_level() {
-            let table = self.table_for_write(context.deadline).await?;
-            if let Outcome::Refused(refusal) = self.dry_run(&table, &command) {
-                return Err(ServiceError::Refused(refusal));
-            }
-        }
-        let outcome = match dry_run {
+        self.check_first_layout(context, &command).await?;
+        unless_refused(match dry_run {
             DryRun::No => self.change(command, context).await?,
             DryRun::Yes => self.dry_run(&self.read_latest(context).await?, &command),
-        };
-        match outcome {
-            Outcome::Refused(refusal) => Err(ServiceError::Refused(refusal)),
-            done => Ok(done),
+        })
+    }
+
+    /// Rejects an invalid layout before it raises the feature level, which would rule out a
+    /// downgrade.
+    async fn check_first_layout(
+        &self,
+        context: RequestContext<'_>,
+        command: &Command,
+    ) -> Result<(), ServiceError> {
+        if command.sets_layout() && self.consensus.tables().level() < command.required_level() {
+            let table = self.table_for_write(context.deadline).await?;
+            unless_refused(self.dry_run(&table, command))?;
         }
+        Ok(())
     }
 
     /// Returns the outcome that the command would have in this table now.
@@ -480,7 +561,7 @@ impl Service {
 
     /// Returns whether a restore may be pending or have unused floors. Only a cluster's first
     /// snapshot adds those, so a stale table can rule them out, unless it has applied nothing.
-    fn may_have_restore_steps(&self) -> bool {
+    pub(super) fn may_have_restore_steps(&self) -> bool {
         let (table, last) = self.consensus.tables().table_at();
         last.is_none() || !table.restore_steps().is_empty()
     }
@@ -502,5 +583,12 @@ impl Service {
                 RedoError::Widens { max_value } => ServiceError::RecreatedWider { max_value },
                 RedoError::SkipsYears => ServiceError::SkipsYears,
             })
+    }
+}
+
+fn unless_refused(outcome: Outcome) -> Result<Outcome, ServiceError> {
+    match outcome {
+        Outcome::Refused(refusal) => Err(ServiceError::Refused(refusal)),
+        done => Ok(done),
     }
 }

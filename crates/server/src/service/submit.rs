@@ -42,8 +42,27 @@ impl Service {
         }
         Ok(self
             .batcher
-            .submit_unless_abandoned(command, deadline, abandoned)
+            .submit_unless_abandoned(command, None, deadline, abandoned)
             .await?)
+    }
+
+    /// Submits a change like [`Self::submit`], with a follow-up that no other command can precede.
+    /// Returns the outcome of the change.
+    pub(super) async fn submit_with_follow_up(
+        &self,
+        change: Command,
+        follow_up: Command,
+        context: RequestContext<'_>,
+    ) -> Result<Outcome, ServiceError> {
+        context.check_not_abandoned()?;
+        let deadline = context.deadline;
+        let needed = change.required_level().max(follow_up.required_level());
+        self.raise_level(needed, deadline).await?;
+        let follow_up = Some(Box::new(follow_up));
+        let batcher = &self.batcher;
+        let submitted =
+            batcher.submit_unless_abandoned(change, follow_up, deadline, context.abandoned);
+        Ok(submitted.await?.outcome)
     }
 
     /// Raises the cluster's feature level to `to` if it is lower and all members support it.

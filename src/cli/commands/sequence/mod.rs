@@ -18,13 +18,14 @@ use clap::Subcommand;
 use highwater_client::{ChangeStatus, Client, ClientError, Consistency, ListQuery, Reads, Run};
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
-    Column, CreateBody, Number, ProblemCode, SequenceBody, SequencesBody,
+    Column, CreateBody, Number, Problem, ProblemCode, SequenceBody, SequencesBody,
 };
 
 use crate::cli::args::{Connect, block_on};
 use crate::cli::confirmation;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
+use crate::import::shell::ShellCommands;
 use crate::import::{PAGE_MAX, blocks, conflict, existing};
 use tables::{exhaustion_table, list_table, table};
 
@@ -43,7 +44,8 @@ Examples:
   highwater sequence create photos --dry-run
 
 If the sequence already exists with the same settings, the command succeeds. If
-its settings differ, the command fails with exit code 4.";
+its settings differ, the command fails with exit code 4. So does creating a
+retired sequence without a setting that it had, unless that was the default.";
 const SHOW_EXAMPLES: &str = "\
 Examples:
   highwater sequence show photos
@@ -252,17 +254,8 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     let changes = client.changes(args.change.run());
     let created = block_on(async {
         let mut created = changes.create_sequence(sequence, &settings).await;
-        if let Err(ClientError::Refused { problem }) = &mut created
-            && ProblemCode::of(problem) == Some(ProblemCode::SequenceExists)
-            && let Ok(found) = client
-                .reads(Consistency::Linearizable)
-                .sequence(sequence)
-                .await
-        {
-            let differences = conflict::in_create(&settings, &found);
-            if !differences.is_empty() {
-                problem.detail = conflict::describe(&differences);
-            }
+        if let Err(ClientError::Refused { problem }) = &mut created {
+            explain_rejection(problem, &args.change, &client, &settings).await;
         }
         created
     });
@@ -286,14 +279,44 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns whether a new sequence's first block has ids from before its creation.
+/// Adds to a rejected create how its settings differ from those of the sequence.
+async fn explain_rejection(
+    problem: &mut Problem,
+    change: &Change,
+    client: &Client,
+    settings: &CreateBody,
+) {
+    let code = ProblemCode::of(problem);
+    if !matches!(
+        code,
+        Some(ProblemCode::SequenceExists | ProblemCode::Retired)
+    ) {
+        return;
+    }
+    let reads = client.reads(Consistency::Linearizable);
+    let Ok(found) = reads.sequence(&change.sequence).await else {
+        return;
+    };
+    if code == Some(ProblemCode::SequenceExists) {
+        let differences = conflict::in_create(settings, &found);
+        if !differences.is_empty() {
+            problem.detail = conflict::describe(&differences);
+        }
+    } else if let Some(retired) = existing::settings(&found)
+        && let Some(complete) = settings.completed_from(retired, found.time)
+    {
+        let connection = change.connect.arguments();
+        let command = ShellCommands { connection }.create(&change.sequence, &complete);
+        problem.hint = format!("to keep them, run `{command}`");
+    }
+}
+
+/// Returns whether a new sequence's first block has ids below the start that the operator chose.
 fn first_block_overlaps(created: &SequenceBody) -> bool {
-    let start = created.start.get().unwrap_or(0);
+    let start = existing::value(created.start);
     // A start within the first increment only selects the remainder of the ids.
     let skips_values = existing::value(created.increment) < start;
-    let below_start = if skips_values { start - 1 } else { 0 };
-    let high = created.high.and_then(Number::get).unwrap_or(0);
-    blocks::next_block_holds(created, high.max(below_start))
+    skips_values && blocks::next_block_holds(created, start - 1)
 }
 
 /// Joins the names for a note.

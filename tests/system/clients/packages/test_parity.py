@@ -49,6 +49,8 @@ CALLS = (
     lambda client: client.sequence("a").lease(2),
     lambda client: client.retire("a"),
     lambda client: client.create_sequence("a", max_value=10),
+    lambda client: client.create_sequence("a", start=5, increment=10, max_value=10),
+    lambda client: client.create_sequence("a", start=1, increment=3),
     lambda client: client.create_sequence("b", size=1),
     lambda client: client.create_sequence("b", increment=0),
     lambda client: client.create_sequence("b", start=-1),

@@ -119,8 +119,8 @@ async fn exists(session: &ClientSession, key: &Key) -> Result<bool, Failure> {
     }
 }
 
-/// Raises a counter to `to`, or creates it there. Fails if it is known to be higher, because the
-/// client would otherwise assume that the counter went back.
+/// Raises a counter to `to`, or creates it there, with room for a block above it. Fails if it is
+/// known to be higher, because the client would otherwise assume that the counter went back.
 async fn set(session: &ClientSession, name: &SequenceName, to: u64) -> Result<(), Failure> {
     let backward = |current: i128| {
         Failure::new(
@@ -138,13 +138,16 @@ async fn set(session: &ClientSession, name: &SequenceName, to: u64) -> Result<()
         found = session.get(name).await?;
     }
     let found = found.ok_or_else(|| Failure::unknown_sequence(name))?;
-    if to.saturating_add(1) < found.settings.start() {
+    // A `SET` that creates the counter puts its start less than two increments above `to`.
+    let two_increments = found.settings.increment().get().saturating_mul(2);
+    if to.saturating_add(two_increments) <= found.settings.start() {
         let current = value(session, name).await?;
         return Err(current.map_or_else(|| Failure::unknown_sequence(name), backward));
     }
+    let mark = found.settings.round_up(to);
     // A client that emulates `INCR` with `GET` and `SET` could repeat an id, so a token that only
     // leases must never succeed here.
-    let higher = session.set_position(name, &found, to, Permission::Admin);
+    let higher = session.set_position(name, &found, mark, Permission::Admin);
     higher
         .await?
         .map_or(Ok(()), |mark| Err(backward(mark.into())))
@@ -162,6 +165,7 @@ pub(super) async fn set_if_absent(
 
 /// Creates a sequence that starts above `value`, in one commit. Returns false if the name exists.
 async fn create(session: &ClientSession, name: &SequenceName, value: u64) -> Result<bool, Failure> {
-    let settings = starting_above(session.rule(name).unwrap_or_default(), value)?;
+    let rule = session.rule(name).unwrap_or_default();
+    let settings = starting_above(rule, rule.round_up(value))?;
     session.create(name, settings).await
 }

@@ -6,7 +6,9 @@ use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
 use crate::frontend::net::Audience;
-use crate::service::{Advance, AdvancePurpose, Advanced, Alter, DryRun, Permission, ServiceError};
+use crate::service::{
+    self, Advance, AdvancePurpose, Advanced, Alter, Create, DryRun, Permission, ServiceError,
+};
 use crate::table::{Changes, Sequence};
 use crate::telemetry::audit::{Event, RequestRecord};
 
@@ -33,7 +35,8 @@ impl ClientSession {
             Box::pin(service.create_by_rule(context, name.clone(), settings)).await
         } else {
             self.check_audience()?;
-            Box::pin(service.create(context, name.clone(), settings, None, DryRun::No)).await
+            let create = Create::of_listener(name.clone(), settings);
+            Box::pin(service.create(context, create, DryRun::No)).await
         };
         let [start, increment, max_value, cache, _] = settings.numbers();
         let what = format!(
@@ -163,22 +166,14 @@ impl ClientSession {
 /// Returns `settings` with the first of its values above `used` as the start, so that one commit
 /// both creates and seeds a sequence.
 pub(crate) fn starting_above(settings: Settings, used: u64) -> Result<Settings, Failure> {
-    let increment = settings.increment().get();
-    let max_value = settings.max_value();
-    let exhausted = || {
+    service::starting_above(settings, used).ok_or_else(|| {
+        let max_value = settings.max_value();
         let detail =
             format!("the sequence would have no id above {used}: its maximum is {max_value}");
         let hint =
             "use highwater sequence import with a larger max_value, if every column can hold it";
         Failure::new(ProblemCode::AboveMaxValue, detail, hint)
-    };
-    let Some(start) = settings.next_above(Some(used)) else {
-        return Err(exhausted());
-    };
-    let Ok(moved) = Settings::new(start, increment, max_value, settings.max_lease()) else {
-        return Err(exhausted());
-    };
-    Ok(moved.with_cache(settings.cache()))
+    })
 }
 
 impl Request<'_> {

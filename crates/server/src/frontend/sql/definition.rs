@@ -5,8 +5,7 @@ use highwater_common::sequence::{SequenceName, Settings};
 use highwater_common::wire::ProblemCode;
 
 use super::Cursor;
-use super::position::mark_after;
-use crate::frontend::session::{ClientSession, Failure, quoted, sequence_name, starting_above};
+use crate::frontend::session::{ClientSession, Failure, quoted, sequence_name};
 use crate::table::{Changes, Sequence};
 
 const SUPPORTED_OPTIONS: &str =
@@ -159,10 +158,7 @@ impl Definition {
         let name = &self.name;
         let is_active = found.as_ref().is_some_and(|found| !found.retired);
         if !is_active {
-            let mut settings = options.applied_to(session.rule(name).unwrap_or_default())?;
-            if let Some(retired) = &found {
-                settings = continuing(retired, settings)?;
-            }
+            let settings = options.applied_to(session.rule(name).unwrap_or_default())?;
             if session.create(name, settings).await? {
                 return Ok(());
             }
@@ -197,23 +193,6 @@ impl Definition {
         let hint = "use that increment, or see docs/reference/errors.md#immutable_setting";
         Err(Failure::new(ProblemCode::ImmutableSetting, detail, hint))
     }
-}
-
-/// Returns the settings with which `CREATE` after `DROP` continues a retired sequence. A client may
-/// use each value as a block of ids, and the first new block must not overlap the last old one.
-fn continuing(retired: &Sequence, settings: Settings) -> Result<Settings, Failure> {
-    // A sequence without a mark has granted no block.
-    let Some(used) = retired.high else {
-        return Ok(settings);
-    };
-    // The old block may lie above its value, and the new block below its value.
-    let step = retired.settings.increment().max(settings.increment());
-    let mark = mark_after(settings, used, step.get());
-    // A re-created sequence continues above its old mark, which leaves enough room here.
-    if mark <= used {
-        return Ok(settings);
-    }
-    starting_above(settings, mark)
 }
 
 fn alter_action(cursor: Cursor<'_>) -> Result<Action, Failure> {

@@ -67,16 +67,16 @@ impl Position {
     fn mark_in(self, settings: Settings) -> u64 {
         match self.usage {
             // The block of the next value must not overlap the block of the used one.
-            Usage::Used => mark_after(settings, self.mark, settings.increment().get()),
+            Usage::Used => mark_after(settings, self.mark),
             // The client has chosen the next value, so it must leave room for a block itself.
             Usage::Next => self.mark,
         }
     }
 }
 
-/// Returns the mark after which the next value is at least `step` above `used`.
-pub(super) fn mark_after(settings: Settings, used: u64, step: u64) -> u64 {
-    let lowest = used.saturating_add(step);
+/// Returns the mark after which the next value is at least one increment above `used`.
+fn mark_after(settings: Settings, used: u64) -> u64 {
+    let lowest = used.saturating_add(settings.increment().get());
     // An exhausted sequence has no next value to move.
     let Some(next) = settings.next_above(Some(used)) else {
         return used;
@@ -104,7 +104,7 @@ mod tests {
         ) {
             let settings = Settings::new(start, increment, 400, Settings::MAX_LEASE_DEFAULT).unwrap();
 
-            let mark = mark_after(settings, used, increment);
+            let mark = mark_after(settings, used);
 
             let mut values = (start..=400).step_by(increment.try_into().unwrap());
             prop_assert!((used..=400).contains(&mark));

@@ -15,7 +15,7 @@ use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{Name, NoBody, Timeout, WriteOptions, WriteRequest};
 use crate::frontend::http::headers::{DRY_RUN_HEADER, mark_replayed};
 use crate::frontend::http::json::Object;
-use crate::service::{Advance, AdvancePurpose, Alter, DryRun};
+use crate::service::{Advance, AdvancePurpose, Alter, Create, DryRun};
 use crate::table::Changes;
 
 #[derive(Debug, Deserialize)]
@@ -109,11 +109,15 @@ pub(crate) async fn create(
 ) -> Result<Response, ApiError> {
     write.reject_idempotency_key()?;
     let body = &write.body.0;
-    let settings = settings(body)?;
+    let create = Create {
+        sequence: name.clone(),
+        settings: settings(body)?,
+        time: body.time,
+        body: Some(body),
+    };
     let service = &write.service;
     let dry_run = write.options.dry_run;
-    let created = service.create(write.context(), name.clone(), settings, body.time, dry_run);
-    let created = created.await?;
+    let created = service.create(write.context(), create, dry_run).await?;
     let status = if created.fresh {
         StatusCode::CREATED
     } else {

@@ -1,0 +1,172 @@
+//! Creating a retired sequence again keeps its blocks apart, and resets no setting silently.
+
+use serde_json::{Value, json};
+
+use super::imports::Fixture;
+use crate::support::cli::highwater;
+use crate::support::cluster::send;
+use crate::support::protocols::suggested_commands;
+
+const SETTINGS: [&str; 6] = [
+    "start",
+    "increment",
+    "max_value",
+    "cache",
+    "max_lease",
+    "time",
+];
+
+fn sequence(node: &Fixture, words: &str) -> Value {
+    let output = node.run(&format!("sequence {words} --json"), "", 0);
+    serde_json::from_str(&output.out).unwrap()
+}
+
+#[tokio::test]
+async fn first_block_is_above_the_last_one() {
+    let node = Fixture::start().await;
+    // The old start and increment, the mark, the new start and increment, and the next value.
+    let cases = [
+        // The next block is already above the last one.
+        [1, 1, 1_000, 1, 1, 1_001],
+        [1, 50, 1_001, 1, 50, 1_051],
+        [1, 1, 1_000, 2_000, 50, 2_000],
+        [1, 1, 0, 1, 50, 1],
+        // The blocks would overlap.
+        [1, 1, 1_000, 1, 50, 1_051],
+        [1_000, 50, 1_100, 1, 50, 1_151],
+        [1, 1, 1_000, 1_001, 50, 1_051],
+        [1, 50, 1_001, 1, 1, 1_051],
+        [0, 50, 0, 0, 1, 50],
+    ];
+
+    for (case, [start, increment, mark, new_start, new_increment, next]) in (0..).zip(cases) {
+        sequence(
+            &node,
+            &format!("create s{case} --start {start} --increment {increment}"),
+        );
+        sequence(&node, &format!("advance s{case} {mark}"));
+        sequence(&node, &format!("retire s{case}"));
+        let create = format!("create s{case} --start {new_start} --increment {new_increment}");
+
+        let planned = sequence(&node, &format!("{create} --dry-run"));
+        let created = sequence(&node, &create);
+        let repeated = sequence(&node, &create);
+
+        for result in [planned, created, repeated] {
+            assert_eq!(
+                [&result["start"], &result["next"]],
+                [new_start, next],
+                "case {case}"
+            );
+        }
+        assert_eq!(node.next(&format!("s{case}")), next, "case {case}");
+    }
+}
+
+#[tokio::test]
+async fn rejected_create_keeps_the_mark() {
+    let node = Fixture::start().await;
+    for words in ["create p", "advance p 1000", "retire p"] {
+        sequence(&node, words);
+    }
+
+    node.run(
+        "sequence create p --increment 50 --time js --cache 9",
+        "",
+        2,
+    );
+
+    assert_eq!(sequence(&node, "show p")["high"], 1_000);
+}
+
+#[tokio::test]
+async fn create_succeeds_if_it_omits_only_defaults() {
+    let node = Fixture::start().await;
+    let cases = [
+        ("", ""),
+        ("", " --increment 50 --time snowflake"),
+        (" --increment 50", " --increment 1"),
+        (" --max-value 100", " --column integer"),
+        (
+            " --time tso --increment 1000",
+            " --time tso --increment 1000",
+        ),
+        (
+            " --time js",
+            " --start 1 --increment 1 --column js --cache 0 --max-lease 9",
+        ),
+    ];
+
+    for (case, (old, new)) in (0..).zip(cases) {
+        sequence(&node, &format!("create s{case}{old}"));
+        sequence(&node, &format!("retire s{case}"));
+
+        let created = sequence(&node, &format!("create s{case}{new}"));
+
+        assert_eq!(created["time"].is_object(), new.contains("--time"), "{new}");
+    }
+}
+
+#[tokio::test]
+async fn create_that_omits_a_setting_fails_and_its_hint_keeps_the_setting() {
+    let node = Fixture::start().await;
+    let cases = [
+        "--start 1000",
+        "--increment 50",
+        "--column integer",
+        "--cache 100",
+        "--max-lease 9",
+        "--time snowflake --increment 3",
+    ];
+
+    for (case, options) in (0..).zip(cases) {
+        let before = sequence(&node, &format!("create s{case} {options}"));
+        let assert_kept = |after: Value| {
+            assert_eq!(
+                SETTINGS.map(|it| &after[it]),
+                SETTINGS.map(|it| &before[it])
+            );
+        };
+
+        sequence(&node, &format!("retire s{case}"));
+        let error = node.run(&format!("sequence create s{case}"), "", 4).err;
+        let command = suggested_commands(&error).next().unwrap();
+        assert_eq!(
+            highwater(&Vec::from_iter(command.split(' '))).exit,
+            0,
+            "{command}"
+        );
+        assert_kept(sequence(&node, &format!("show s{case}")));
+
+        sequence(&node, &format!("retire s{case}"));
+        let rejected = send(
+            "PUT",
+            &format!("{}/v1/sequences/s{case}", node.url),
+            "",
+            &[],
+        )
+        .await;
+        assert_eq!(rejected.field("code"), "retired");
+        let hint = rejected.field("hint");
+        let (_, request) = hint.split_once("PUT ").unwrap();
+        let (path, body) = request.split_once(" with the body ").unwrap();
+        assert_kept(
+            send("PUT", &format!("{}{path}", node.url), body, &[])
+                .await
+                .json(),
+        );
+    }
+}
+
+#[tokio::test]
+async fn hint_keeps_the_settings_that_the_request_changes() {
+    let node = Fixture::start().await;
+    sequence(&node, "create p --increment 50 --max-value 1000");
+    sequence(&node, "retire p");
+
+    let error = node.run("sequence create p --max-value 2000", "", 4).err;
+
+    let command = "`highwater sequence create p --increment 50 --max-value 2000 --url ";
+    assert!(error.contains(command), "{error}");
+    assert_eq!(sequence(&node, "show p")["retired"], json!(true));
+}
