@@ -154,14 +154,17 @@ class IdField(_BigIntegerField):
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
         messages = super().check(**kwargs)
-        meta = self.model._meta
-        constraints = (one.fields for one in meta.constraints if isinstance(one, models.UniqueConstraint))
-        keys = [getattr(meta.pk, "field_names", ()), *meta.unique_together, *constraints]
-        if not (self.unique or self._is_copy or any(self.name in key for key in keys)):
+        if not (self.unique or self._is_copy or any(self.name in key for key in self._unique_keys())):
             # Without the constraint, MySQL would also fill a new NOT NULL column with 0 in every row.
             text = "IdField must set primary_key=True or unique=True, or be part of a composite key or constraint."
             messages.append(checks.Error(text, obj=self, id="highwater.E002"))
         return messages
+
+    def _unique_keys(self) -> list[tuple[str, ...]]:
+        """Returns the field names of the model's composite primary key and of each unique constraint."""
+        meta = self.model._meta
+        constraints = (one.fields for one in meta.constraints if isinstance(one, models.UniqueConstraint))
+        return [tuple(key) for key in (getattr(meta.pk, "field_names", ()), *meta.unique_together, *constraints)]
 
     def get_pk_value_on_save(self, instance: models.Model) -> int:
         # A loaded instance whose key was set to None is a new row too, so it must not be saved with an UPDATE.
@@ -226,6 +229,7 @@ class IdField(_BigIntegerField):
         value = take_id(
             handle,
             handle.next_id,
+            is_unique=lambda: self.unique or (self.name,) in self._unique_keys(),
             show=lambda client, deadline: client.show(self.sequence, deadline),
             read_highest=lambda limit: (self.model._meta.db_table, self._read_highest(instance, limit)),
         )

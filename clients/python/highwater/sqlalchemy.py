@@ -54,6 +54,7 @@ def id_default(sequence: _Sequence | Callable[[], _Sequence]) -> Callable[[Defau
         return take_id(
             handle,
             lambda: _next_id(context, handle),
+            is_unique=lambda: _is_unique(_current_column(context)),
             show=lambda client, deadline: _show(context, client, handle.name, deadline),
             read_highest=lambda limit: _read_highest(context, limit),
         )
@@ -83,11 +84,20 @@ def _call(context: Any, method: Callable[..., Any], *arguments: object) -> Any:
     return await_only(method(*arguments) if iscoroutinefunction(method) else asyncio.to_thread(method, *arguments))
 
 
+def _is_unique(column: Any) -> bool:
+    """Whether the column alone is its table's primary key, a unique constraint or a unique index."""
+    if column is None:
+        return False
+    table = column.table
+    constraints = (one for one in table.constraints if isinstance(one, sa.UniqueConstraint))
+    # An index lists no column for an expression that is given as text.
+    indexes = (one for one in table.indexes if one.unique and len(one.expressions) == 1)
+    return any(key.columns.keys() == [column.key] for key in (table.primary_key, *constraints, *indexes))
+
+
 def _read_highest(context: Any, limit: int) -> tuple[str, object]:
     """Returns the name of the current column's table, and its highest id up to `limit`, or None if that is unknown."""
     column = _current_column(context)
-    if column is None:
-        return "", None
     connection = context.root_connection
     # The column's own type may convert its values, and may be too narrow for a parameter with the limit.
     query = sa.select(sa.func.max(column, type_=sa.BigInteger)).where(column <= sa.literal_column(str(int(limit))))

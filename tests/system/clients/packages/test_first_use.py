@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import re
 import shlex
+from functools import partial
 from unittest import mock
 
 import django
@@ -46,8 +47,12 @@ def tearDownModule():
     Servers.doClassCleanups()
 
 
-class Cases:
-    """A subclass has `insert`, which stores a row without an id as a database role, and returns the row's id."""
+def url(driver, role):
+    return f"postgresql+{driver}://{role}@/postgres?host={Servers.postgres.host}&port=5432"
+
+
+class StoredTable:
+    """Gives each case a client, and a table that stores the id `STORED`."""
 
     def setUp(self):
         self.name = next(names)
@@ -68,6 +73,10 @@ class Cases:
         with self.assertRaises((highwater.HighwaterError, sa.exc.StatementError)) as caught:
             self.insert()
         return str(getattr(caught.exception, "orig", caught.exception))
+
+
+class Cases(StoredTable):
+    """A subclass has `insert`, which stores a row without an id as a database role, and returns the row's id."""
 
     def test_empty_table_starts_at_1(self):
         self.sql(f"DELETE FROM {self.name}")
@@ -139,6 +148,88 @@ class Cases:
         self.assertIn("would start at 1", self.rejection())
 
 
+class KeyCases(StoredTable):
+    """A subclass declares a table with the columns `id` and `shop` in each way that its ORM offers.
+
+    `shared` and `unique` return functions that insert a row. Only the ids of the latter are unique by themselves.
+    """
+
+    def setUp(self):
+        super().setUp()
+        self.sql(f"ALTER TABLE {self.name} DROP CONSTRAINT {self.name}_pkey, ADD shop int, ADD row_id serial")
+
+    def test_id_that_is_unique_per_shop_starts_below_the_ids_of_other_shops(self):
+        for case, insert in self.shared().items():
+            with self.subTest(case):
+                self.assertEqual(insert(self.new_sequence()), 1)
+
+    def test_id_that_is_unique_by_itself_is_checked(self):
+        errors = (highwater.HighwaterError, sa.exc.StatementError)
+        for case, insert in self.unique().items():
+            with self.subTest(case), self.assertRaisesRegex(errors, "would start at 1"):
+                insert(self.new_sequence())
+
+    def new_sequence(self):
+        name = next(names)
+        self.ids.create_sequence(name)
+        return name
+
+
+class DjangoKeys(KeyCases, Case):
+    def shared(self):
+        return {
+            "primary key": partial(self.insert, {}, pk=models.CompositePrimaryKey("shop", "id")),
+            "unique_together": partial(self.insert, {"unique_together": [("shop", "id")]}),
+            "constraint": partial(self.insert, self.constraint("shop", "id")),
+        }
+
+    def unique(self):
+        return {
+            "column": partial(self.insert, {}, unique=True),
+            "unique_together": partial(self.insert, {"unique_together": [["id"]]}),
+            "constraint": partial(self.insert, self.constraint("id")),
+            "partial constraint": partial(self.insert, self.constraint("id", condition=models.Q(shop__gt=0))),
+        }
+
+    def constraint(self, *fields, **options):
+        return {"constraints": [models.UniqueConstraint(fields=fields, name="key", **options)]}
+
+    def insert(self, meta, sequence, pk=None, **options):
+        key = {"pk": pk} if pk else {"row_id": models.AutoField(primary_key=True)}
+        fields = {**key, "id": IdField(sequence, **options), "shop": models.IntegerField(), "__module__": __name__}
+        meta = type("Meta", (), {"app_label": "shop", "db_table": self.name, **meta})
+        model = type(sequence, (models.Model,), {**fields, "Meta": meta})
+        with test.override_settings(HIGHWATER={"CLIENT": self.ids}):
+            return model.objects.using("postgres").create(shop=2).id
+
+
+class SqlAlchemyKeys(KeyCases, Case):
+    def shared(self):
+        return {
+            "primary key": partial(self.insert, [sa.PrimaryKeyConstraint("shop", "id")]),
+            "constraint": partial(self.insert, [sa.UniqueConstraint("shop", "id")]),
+            "index": partial(self.insert, [sa.Index("key", "shop", "id", unique=True)]),
+            "index with text": partial(self.insert, [sa.Index("key", sa.text("abs(shop)"), "id", unique=True)]),
+            "plain index": partial(self.insert, [], index=True),
+            "key of another column": partial(self.insert, [sa.PrimaryKeyConstraint("shop")]),
+        }
+
+    def unique(self):
+        return {
+            "column": partial(self.insert, [], unique=True),
+            "indexed column": partial(self.insert, [], unique=True, index=True),
+            "constraint": partial(self.insert, [sa.PrimaryKeyConstraint("shop", "id"), sa.UniqueConstraint("id")]),
+            "index": partial(self.insert, [sa.Index("key", "id", unique=True)]),
+            "partial index": partial(self.insert, [sa.Index("key", "id", unique=True, postgresql_where="shop > 0")]),
+        }
+
+    def insert(self, keys, sequence, **options):
+        column = sa.Column("id", sa.BigInteger, default=id_default(self.ids.sequence(sequence)), **options)
+        table = sa.Table(self.name, sa.MetaData(), column, sa.Column("shop", sa.Integer), *keys)
+        with sa.create_engine(url("psycopg", "postgres"), poolclass=sa.NullPool).begin() as connection:
+            return connection.scalar(table.insert().values(shop=2).returning(column))
+
+
 class DjangoSave(Cases, Case):
     def setUp(self):
         super().setUp()
@@ -172,11 +263,8 @@ class SqlAlchemy(Cases, Case):
         key = sa.Column("id", sa.BigInteger, primary_key=True, default=id_default(client.sequence(self.name)))
         return sa.Table(self.name, sa.MetaData(), key).insert()
 
-    def url(self, driver, role):
-        return f"postgresql+{driver}://{role}@/postgres?host={Servers.postgres.host}&port=5432"
-
     def insert(self, role="postgres"):
-        with sa.create_engine(self.url("psycopg", role), poolclass=sa.NullPool).begin() as connection:
+        with sa.create_engine(url("psycopg", role), poolclass=sa.NullPool).begin() as connection:
             return connection.execute(self.statement(self.ids)).inserted_primary_key[0]
 
 
@@ -185,7 +273,7 @@ class AsyncEngine(SqlAlchemy):
         return asyncio.run(self.insert_with(self.ids, role))
 
     async def insert_with(self, client, role):
-        async with create_async_engine(self.url("asyncpg", role), poolclass=sa.NullPool).begin() as connection:
+        async with create_async_engine(url("asyncpg", role), poolclass=sa.NullPool).begin() as connection:
             return (await connection.execute(self.statement(client))).inserted_primary_key[0]
 
     def test_asyncio_client_is_checked_too(self):
