@@ -4,7 +4,6 @@ import (
 	"container/list"
 	"fmt"
 	"sync"
-	"sync/atomic"
 )
 
 // fencedSequencesMax limits the fence's memory. It forgets the least recently leased sequence.
@@ -55,11 +54,6 @@ type fence struct {
 	pinned string
 	// repeats maps each fenced sequence to its *Error, and never forgets one. A read takes no lock.
 	repeats sync.Map
-	// hasUnknownAttempt is whether a lease with the user's key may have been granted without a response.
-	// A replay may then be this client's own grant, which has raised the mark.
-	hasUnknownAttempt atomic.Bool
-	// keysInFlight has the sequence and the user's key of each running lease.
-	keysInFlight sync.Map
 
 	mu        sync.Mutex
 	current   identity
@@ -73,16 +67,6 @@ func (f *fence) repeat(sequence string) *Error {
 	stored, _ := f.repeats.Load(sequence)
 	err, _ := stored.(*Error)
 	return err
-}
-
-// startKeyedLease records a lease with the user's key until end is called. A retry that overlaps
-// its first call treats that call as an unknown attempt.
-func (f *fence) startKeyedLease(sequence, key string) (end func()) {
-	entry := [2]string{sequence, key}
-	if _, overlaps := f.keysInFlight.LoadOrStore(entry, nil); overlaps {
-		f.hasUnknownAttempt.Store(true)
-	}
-	return func() { f.keysInFlight.Delete(entry) }
 }
 
 // snapshot returns the current cluster and a sequence's history. Either may be the zero value.
@@ -156,14 +140,6 @@ func (f *fence) bind(node string, reported identity) *Error {
 // accept records a grant, or rejects it. It compares the grant with the highest id at the time of
 // the request, because responses to concurrent leases may arrive in any order.
 func (f *fence) accept(grant Grant, highestWhenSent mark) *Error {
-	return f.admit(grant, highestWhenSent, false)
-}
-
-// acceptReplay is like accept for a replay of the user's key, which may be older than other grants.
-// It need only exceed the floor, and fences the sequence only after an unknown attempt.
-func (f *fence) acceptReplay(grant Grant) *Error { return f.admit(grant, mark{}, true) }
-
-func (f *fence) admit(grant Grant, highestWhenSent mark, isReplay bool) *Error {
 	reject := func(reason, hint string) *Error {
 		ids := fmt.Sprintf("%d to %d of %s", grant.First, grant.Last, grant.Sequence)
 		return newError(ErrFenced, "%s must not be used: %s; %s", ids, reason, hint)
@@ -190,9 +166,6 @@ func (f *fence) admit(grant Grant, highestWhenSent mark, isReplay bool) *Error {
 	if required := past.floor.raisedTo(highestWhenSent); required.isSet && grant.First <= required.id {
 		const cause = "the cluster was rolled back, or restored with too small an advance"
 		reason := fmt.Sprintf("%d was already granted, so %s", required.id, cause)
-		if isReplay && !f.hasUnknownAttempt.Load() {
-			return reject(reason, fencedHint)
-		}
 		hint := fmt.Sprintf("this client rejects every further lease of %s: %s", grant.Sequence, repeatHint)
 		err := reject(reason, hint)
 		f.repeats.Store(grant.Sequence, err)

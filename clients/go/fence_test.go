@@ -78,8 +78,6 @@ func TestHarmlessLowerGrantsDoNotFenceTheSequence(t *testing.T) {
 		foreign := Grant{Sequence: "photos", First: 1, Last: 1, Cluster: origin.Cluster, Epoch: uint64(origin.Epoch)}
 		fails(t, client.fence.accept(foreign, mark{2, true}), ErrFenced)
 	}
-	restored := Grant{Sequence: "photos", First: 1, Last: 1, Cluster: "restored", Epoch: 2}
-	fails(t, client.fence.acceptReplay(restored), ErrFenced)
 
 	next := start(lease)
 	receive(t, leases).grant(3, 1)

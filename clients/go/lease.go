@@ -60,11 +60,6 @@ func (c *Client) requestGrant(ctx context.Context, name string, count uint64, ru
 	}
 	_, past := c.fence.snapshot(name)
 	hasOwnKey := rules.key != ""
-	if hasOwnKey {
-		end := c.fence.startKeyedLease(name, rules.key)
-		defer end()
-		rules.onUnknown = func() { c.fence.hasUnknownAttempt.Store(true) }
-	}
 	// A key would force a cached sequence to commit every lease.
 	if !hasOwnKey && !past.cached {
 		var err *Error
@@ -93,12 +88,12 @@ func (c *Client) requestGrant(ctx context.Context, name string, count uint64, ru
 	if cluster, _ := c.fence.snapshot(name); cluster != "" && cluster != grant.Cluster {
 		c.caller.topology.repeatCheck()
 	}
+	highest := past.highest
 	if hasOwnKey && received.header.Get("Idempotency-Replayed") != "" {
-		err = c.fence.acceptReplay(grant)
-	} else {
-		err = c.fence.accept(grant, past.highest)
+		// The original range of the user's key may be below later grants.
+		highest = mark{}
 	}
-	if err != nil {
+	if err := c.fence.accept(grant, highest); err != nil {
 		return Grant{}, err
 	}
 	return grant, nil

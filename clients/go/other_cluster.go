@@ -36,7 +36,7 @@ func (s sender) sendNamed(ctx context.Context, node string, r request, failedNod
 		message := fmt.Sprintf("%s belongs to another cluster, not to %s", node, r.cluster)
 		return response{}, &failure{kind: notApplied, message: message, hint: otherClusterHint}
 	}
-	// An agent has already served the request, and a further one would spend a range or hide a repeat.
+	// An agent has already served the request, and a further one could spend a range.
 	isKept := failed == nil && isSameAddress(address, received.address)
 	if s.fence.pinned == "" && !isKept {
 		r.isUnnamed = true

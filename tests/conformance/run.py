@@ -53,7 +53,6 @@ class Scenario:
     sends_token: bool = True
     header_ignored: bool = False
     leases_only: bool = False
-    ends_at_hedge: bool = False
     only: str | None = None
     long: bool = False
     workers: list = field(default_factory=list)
@@ -130,8 +129,6 @@ def passes(scenario, cluster, command, client):
             for number, step in enumerate(scenario.steps, 1):
                 place = f"step {number}, {step}"
                 run.step(**step)
-                if scenario.ends_at_hedge and run.network.hedged["true"]:
-                    break
             run.finish()
         except Exception:
             logs = "".join(f"The driver's log of {each.scenario}:\n{each.read_log()}" for each in [run, *run.workers])

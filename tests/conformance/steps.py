@@ -215,9 +215,6 @@ class Run:
         options = ["--url", ",".join(self.urls), "--token-file", self.token_file, "--timeout", f"{PATIENCE:.0f}s"]
         cli("lease", self.name, count, "--key", f"{self.name}-{key}", *options)
 
-    def do_start_lease(self, count: int, key: str) -> None:
-        self.driver.call("start_lease", count=count, key=f"{self.name}-{key}")
-
     def do_lease(self, count, first=None, key=None, error=None, attempts=None, says=None):
         key = key and f"{self.name}-{key}"
 

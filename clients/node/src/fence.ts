@@ -33,13 +33,6 @@ function max(one: bigint, other: bigint): bigint {
 
 export class Fence {
   readonly pinned: string | undefined;
-  /**
-   * Whether a lease with the caller's key may have been granted without a response. A replay may then be this client's
-   * own grant, which has raised the mark.
-   */
-  hasUnknownAttempt = false;
-  /** The sequence and the caller's key of each running lease. */
-  readonly #keysInFlight = new Set<string>();
   readonly #sequences = new Map<string, SequenceHistory>();
   /** The error message of each fenced sequence, which is never forgotten. */
   readonly #repeats = new Map<string, string>();
@@ -56,18 +49,6 @@ export class Fence {
   /** The cluster that the client names in its attempts. */
   get expected(): string | undefined {
     return this.pinned ?? this.cluster;
-  }
-
-  /** Runs a lease with the caller's key. A retry that overlaps its first call treats that as an unknown attempt. */
-  async runKeyedLease(sequence: string, key: string, lease: () => Promise<Grant>): Promise<Grant> {
-    const entry = `${sequence} ${key}`;
-    if (this.#keysInFlight.has(entry)) this.hasUnknownAttempt = true;
-    this.#keysInFlight.add(entry);
-    try {
-      return await lease();
-    } finally {
-      this.#keysInFlight.delete(entry);
-    }
   }
 
   history(sequence: string): Readonly<SequenceHistory> | undefined {
@@ -116,10 +97,9 @@ export class Fence {
 
   /**
    * Records the grant, or throws `Fenced`. `highestWhenSent` is the highest id known when the lease was sent, because
-   * responses to concurrent leases may arrive in any order. A replay of the caller's key may be older than other
-   * grants, so it need only exceed the floor, and fences the sequence only after an unknown attempt.
+   * responses to concurrent leases may arrive in any order.
    */
-  accept(grant: Grant, highestWhenSent: bigint | undefined, isReplay: boolean): void {
+  accept(grant: Grant, highestWhenSent: bigint | undefined): void {
     const { sequence, cluster, epoch, first, last, cached } = grant;
     const repeat = this.repeat(sequence);
     if (repeat) throw repeat;
@@ -129,11 +109,10 @@ export class Fence {
     const history = this.#sequences.get(sequence) ?? { cluster, cached, highest: NO_ID, floor: NO_ID };
     // A restore drops all idempotency keys, so even a replay must be above every id of the old cluster.
     const floor = history.cluster === cluster ? history.floor : history.highest;
-    const required = isReplay ? floor : max(floor, highestWhenSent ?? NO_ID);
+    const required = max(floor, highestWhenSent ?? NO_ID);
     if (first <= required) {
       const cause = "the cluster was rolled back, or restored with too small an advance";
       const problem = `${rejected}: ${required} was already granted, so ${cause}`;
-      if (isReplay && !this.hasUnknownAttempt) throw new Fenced(`${problem}; ${FENCED_HINT}`);
       const message = `${problem}; this client rejects every further lease of ${sequence}: ${REPEAT_HINT}`;
       this.#repeats.set(sequence, message);
       throw new Fenced(message);

@@ -90,9 +90,7 @@ export class Leases {
 
   /** Leases exactly `count` ids. After a discard it starts over once, because a copy may receive the same response. */
   async lease(name: string, count: number, key: string | undefined, limits: Limits): Promise<Grant> {
-    if (key !== undefined) {
-      return this.#fence.runKeyedLease(name, key, () => this.#lease(name, count, { ...limits, key }));
-    }
+    if (key !== undefined) return this.#lease(name, count, { ...limits, key });
     const pending = { name, isDiscarded: false };
     this.#pending.add(pending);
     try {
@@ -119,7 +117,6 @@ export class Leases {
       // A key would force a cached sequence to commit every lease.
       key: key ?? (history?.cached ? undefined : keys.next()),
       advice: key === undefined ? "retry the lease, which returns new ids and at worst leaves a gap" : undefined,
-      onUnknown: key === undefined ? controls.onUnknown : () => (this.#fence.hasUnknownAttempt = true),
       parse: (response: Success) => parseLease(response, name, count),
     };
     const { grant, isReplay } = await this.#caller.call(call).catch((error: unknown) => {
@@ -131,8 +128,10 @@ export class Leases {
     });
     // A grant from a restored or foreign cluster means that some nodes must be excluded.
     if (grant.cluster !== (this.#fence.cluster ?? grant.cluster)) this.#topology.repeatCheck();
+    // The original range of the caller's key may be below later grants.
+    const highest = key !== undefined && isReplay ? undefined : history?.highest;
     try {
-      this.#fence.accept(grant, history?.highest, key !== undefined && isReplay);
+      this.#fence.accept(grant, highest);
     } catch (error) {
       if (this.repeat(name)) this.#dropBuffer(name);
       throw error;

@@ -119,7 +119,7 @@ export class OtherCluster {
     if (!target) return notSent(node, result);
 
     if (this.#fence.pinned === undefined) {
-      // A further request would spend a range, or hide a repeat in a replay.
+      // A further request could spend a range.
       if (result.kind === "success" && target.hasRefused) return result;
       return this.#sender.attempt(node, request, until - now(), { address: target.address });
     }

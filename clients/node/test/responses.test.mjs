@@ -148,7 +148,7 @@ test("a lease in flight fails after a repeat", async (t) => {
   await Promise.all(leases.map((lease) => assert.rejects(lease, Fenced)));
 });
 
-test("a rejected replay does not fence the sequence", async (t) => {
+test("a rejected replay fences the sequence", async (t) => {
   const replay = [201, { ...GRANT, ...RESTORED }, { "idempotency-replayed": "true" }];
   const responses = [[201, GRANT], replay, [201, { ...GRANT, ...RESTORED, first: 9, last: 9 }]];
   let identity = CLUSTER;
@@ -161,7 +161,7 @@ test("a rejected replay does not fence the sequence", async (t) => {
 
   await assert.rejects(client.lease("photos", 1, { key: "order-17" }), Fenced);
 
-  assert.equal((await client.lease("photos")).first, 9n);
+  await assert.rejects(client.lease("photos"), Fenced);
 });
 
 test("harmless lower grants do not fence the sequence", async (t) => {

@@ -5,8 +5,7 @@ from __future__ import annotations
 import os
 import threading
 from collections import OrderedDict
-from collections.abc import Container, Iterator
-from contextlib import contextmanager
+from collections.abc import Container
 from typing import NamedTuple
 
 from . import Fenced, Grant
@@ -70,10 +69,6 @@ class Fence:
         self._histories: OrderedDict[str, _History] = OrderedDict()  # the least recently leased first
         self._open_sequences = open_sequences
         self._repeats: dict[str, str] = {}  # the error message of each fenced sequence, which is never forgotten
-        # Whether a lease with the caller's key may have been granted without a response. A replay may then be this
-        # client's own grant, which has raised the mark.
-        self.has_unknown_attempt = False
-        self._keys_in_flight: dict[tuple[str, str], object] = {}  # each running lease, by its sequence and caller's key
 
     def cluster(self) -> str | None:
         """Returns the id of the pinned or current cluster, or None if the client knows none yet."""
@@ -91,17 +86,6 @@ class Fence:
         """Raises `Fenced` if a grant of the sequence has ever repeated ids."""
         if self.is_fenced(sequence):
             raise Fenced(self._repeats[sequence])
-
-    @contextmanager
-    def keyed_lease(self, sequence: str, key: str) -> Iterator[None]:
-        """Encloses a lease with the caller's key. A retry that overlaps its first call makes that an unknown attempt."""
-        lease = object()
-        if self._keys_in_flight.setdefault((sequence, key), lease) is not lease:
-            self.has_unknown_attempt = True
-        try:
-            yield
-        finally:
-            self._keys_in_flight.pop((sequence, key), None)
 
     def is_cached(self, sequence: str) -> bool:
         history = self._histories.get(sequence)
@@ -139,12 +123,8 @@ class Fence:
                 raise Fenced(f"{node} must not be used: {reason}; {FENCED_HINT}")
             self._latest = _Cluster(epoch, cluster)
 
-    def admit(self, grant: Grant, highest_when_sent: int | None, *, is_replay: bool) -> None:
-        """Records the grant, or raises `Fenced`. It must exceed `highest_when_sent` and the sequence's floor.
-
-        A replay of the caller's key may be older than other grants. It need only exceed the floor, and fences the
-        sequence only after an unknown attempt.
-        """
+    def admit(self, grant: Grant, highest_when_sent: int | None) -> None:
+        """Records the grant, or raises `Fenced`. It must exceed `highest_when_sent` and the sequence's floor."""
         rejected = f"{grant.first} to {grant.last} of {grant.sequence} must not be used"
         with self.lock:
             self.require_unfenced(grant.sequence)
@@ -153,13 +133,11 @@ class Fence:
                 raise Fenced(f"{rejected}: {reason}; {FENCED_HINT}")
             history = self._histories.get(grant.sequence) or _History(grant)
             required = history.floor_in(grant.epoch)
-            if highest_when_sent is not None and not is_replay:
+            if highest_when_sent is not None:
                 required = max(required, highest_when_sent)
             if grant.first <= required:
                 cause = "a restore advanced the sequence too little, or the nodes' disks were rolled back"
                 problem = f"{rejected}: {required} was already granted, so {cause}"
-                if is_replay and not self.has_unknown_attempt:
-                    raise Fenced(f"{problem}; {FENCED_HINT}")
                 effect = f"this client rejects every further lease of {grant.sequence}"
                 self._repeats[grant.sequence] = f"{problem}; {effect}: {_REPEAT_HINT}"
                 raise Fenced(self._repeats[grant.sequence])

@@ -15,7 +15,6 @@ import java.util.List;
 import java.util.Locale;
 import java.util.Map;
 import java.util.concurrent.Callable;
-import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
@@ -62,8 +61,6 @@ public final class Driver {
                 Sequence source = name == null ? handle : others.computeIfAbsent(name, this::openHandle);
                 return next(source, number(request, "callers"), number(request, "calls"), number(request, "batch"));
             }
-            case "start_lease" -> CompletableFuture
-                    .runAsync(() -> client.lease(handle.name(), number(request, "count"), field(request, "key")));
             case "lease" -> {
                 String key = field(request, "key");
                 int count = number(request, "count");

@@ -5,7 +5,6 @@ import json
 import os
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 from shared import in_threads, serve
@@ -64,9 +63,6 @@ class Driver:
         with self.connect() as agent:
             grant = self.post(agent, f"leases?count={count}", {"Idempotency-Key": key} if key else {})
         return {"first": str(grant["first"]), "last": str(grant["last"])}
-
-    def start_lease(self, count, key):
-        ThreadPoolExecutor(1).submit(self.lease, count, key)
 
     def change(self, *arguments):
         output = subprocess.check_output([*PROGRAM, "sequence", *arguments, *self.options, "--json"])

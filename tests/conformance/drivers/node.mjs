@@ -41,9 +41,6 @@ const operations = {
     const { first, last } = await client.lease(name, count, { key: key ?? undefined });
     return { first: String(first), last: String(last) };
   },
-  start_lease(request) {
-    operations.lease(request).catch(describe);
-  },
   async advance({ to }) {
     const { changed } = await client.advance(name, BigInt(to));
     return { changed };

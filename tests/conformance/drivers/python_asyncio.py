@@ -40,9 +40,6 @@ class Driver:
         grant = await self.client.lease(self.name, count, key=key)
         return {"first": str(grant.first), "last": str(grant.last)}
 
-    async def start_lease(self, count, key):
-        self.started = asyncio.gather(self.lease(count, key), return_exceptions=True)
-
     async def advance(self, to):
         return {"changed": (await self.client.advance(self.name, int(to)))["changed"]}
 

@@ -1,6 +1,5 @@
 """The driver of `highwater.Client`."""
 
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import highwater
@@ -35,9 +34,6 @@ class Driver:
     def lease(self, count, key):
         grant = self.client.lease(self.name, count, key=key)
         return {"first": str(grant.first), "last": str(grant.last)}
-
-    def start_lease(self, count, key):
-        ThreadPoolExecutor(1).submit(self.lease, count, key)
 
     def advance(self, to):
         return {"changed": self.client.advance(self.name, int(to))["changed"]}

@@ -39,10 +39,6 @@ enum Request {
         count: u64,
         key: Option<String>,
     },
-    StartLease {
-        count: u64,
-        key: String,
-    },
     Advance {
         to: String,
     },
@@ -109,13 +105,6 @@ pub(super) fn serve() {
                     let (first, last) = (grant.first().to_string(), grant.last().to_string());
                     json!({"first": first, "last": last})
                 })
-            }
-            Request::StartLease { count, key } => {
-                let count = RangeCount::try_from(count).unwrap();
-                let key = IdempotencyKey::from_header(&key).unwrap();
-                let (client, name) = (client.clone(), name.clone());
-                runtime.spawn(async move { client.lease_keyed(&name, count, &key).await });
-                Ok(json!({}))
             }
             Request::Advance { to } => {
                 let advanced = runtime.block_on(client.advance(name, to.parse().unwrap()));

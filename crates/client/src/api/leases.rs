@@ -14,9 +14,7 @@ use reqwest::Method;
 
 use crate::attempt::last_error::LastErrorResponse;
 use crate::attempt::request::{Effect, Request};
-use crate::attempt::response::{ChangeStatus, SuccessResponse};
 use crate::client::Client;
-use crate::cluster::fence::Expected;
 use crate::types::error::{ClientError, FenceReason};
 use crate::types::grant::Grant;
 use crate::types::limits::{DEADLINE_MAX, DEADLINE_MIN};
@@ -142,12 +140,7 @@ impl Client {
             _ if known.cached => post(Effect::Cached),
             _ => post(Effect::Keyed).with_key(IdempotencyKey::random()),
         };
-        // A settled lease stays in flight until the fence has checked its grant.
-        let mut keyed = match purpose {
-            Purpose::Keyed(key) => Some(self.shared().fence.start_keyed_lease(sequence, key)),
-            Purpose::Range | Purpose::Refill { .. } => None,
-        };
-        let has_callers_key = keyed.is_some();
+        let has_callers_key = matches!(purpose, Purpose::Keyed(_));
         let (request, previous_highest) = match purpose {
             // The fence may have forgotten the sequence of an idle handle.
             Purpose::Refill {
@@ -160,13 +153,7 @@ impl Client {
             }
             Purpose::Range | Purpose::Keyed(_) => (request, known.highest),
         };
-        let response = self.call(request).await;
-        if has_unknown_attempt(&response) {
-            drop(keyed);
-        } else if let Some(keyed) = &mut keyed {
-            keyed.settle();
-        }
-        let response = response.map_err(|mut error| {
+        let response = self.call(request).await.map_err(|mut error| {
             // A cluster never forgets a name, so this response comes from another cluster.
             let code = error.problem().map(|problem| problem.code.as_str());
             if previous_highest.is_some() && code == Some(ProblemCode::UnknownSequence.name()) {
@@ -179,14 +166,11 @@ impl Client {
         })?;
         let node = response.node_id();
         let is_replay = has_callers_key && response.is_replay();
-        let expected = if is_replay {
-            Expected::Replay
-        } else {
-            Expected::Above(previous_highest)
-        };
+        // The original range of the caller's key may be below later grants.
+        let previous_highest = if is_replay { None } else { previous_highest };
         let grant =
             response.parse_body(|body| Grant::from_response(body, node, sequence, count))?;
-        Ok((self.accept(grant, expected)?, is_replay))
+        Ok((self.accept(grant, previous_highest)?, is_replay))
     }
 
     /// Leases from several sequences atomically: either all leases are granted in one commit, or
@@ -231,16 +215,16 @@ impl Client {
         // The fence must see every grant, because several sequences may have a repeat.
         let mut results = Vec::new();
         for (grant, highest) in grants.into_iter().zip(previous_highest) {
-            results.push(self.accept(grant, Expected::Above(highest)));
+            results.push(self.accept(grant, highest));
         }
         results.into_iter().collect()
     }
 
     /// Passes a grant through the fence. A repeat stops the sequence's handles, and a grant from
     /// another cluster triggers a new check of the node list.
-    fn accept(&self, grant: Grant, expected: Expected) -> Result<Grant, ClientError> {
+    fn accept(&self, grant: Grant, previous_highest: Option<u64>) -> Result<Grant, ClientError> {
         let shared = self.shared();
-        let passed = shared.fence.admit(grant, expected);
+        let passed = shared.fence.admit(grant, previous_highest);
         if let Err(ClientError::Fenced { grant, reason }) = &passed {
             let sequence = &grant.body().sequence;
             if shared.fence.check_sequence(sequence).is_err() {
@@ -251,13 +235,5 @@ impl Client {
             }
         }
         passed
-    }
-}
-
-/// Returns whether an attempt of a lease may have been granted without a response.
-fn has_unknown_attempt(result: &Result<SuccessResponse, ClientError>) -> bool {
-    match result {
-        Ok(response) => response.change() == ChangeStatus::Uncertain,
-        Err(error) => matches!(error, ClientError::Unknown { .. }),
     }
 }

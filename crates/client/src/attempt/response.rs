@@ -135,8 +135,7 @@ impl SuccessResponse {
         self.replayed
     }
 
-    /// Returns the effect of the whole call, if its request used `Request::unchanged_if`. The replay
-    /// of a lease is `Uncertain` if another attempt of the call may have been granted.
+    /// Returns the effect of the whole call, if its request used `Request::unchanged_if`.
     pub(crate) fn change(&self) -> ChangeStatus {
         self.change
     }

@@ -373,9 +373,6 @@ impl<'a> Call<'a> {
         response: SuccessResponse,
     ) -> Option<CallResult> {
         self.rotation.prefer(candidate);
-        if self.request.is_lease() && response.is_replay() && self.may_have_changed() {
-            return Some(Ok(response.with_change(ChangeStatus::Uncertain)));
-        }
         if !self.request.reports_no_change(&response) {
             return Some(Ok(response));
         }

@@ -5,21 +5,21 @@
 //! each sequence, the latest epoch and the cluster id.
 //!
 //! Ordering (I2) follows real time, so a grant is compared with the highest id known when its
-//! request was sent. Responses to concurrent leases may arrive in any order. Every grant, even a
-//! replayed one, must also be above the sequence's floor.
+//! request was sent. Responses to concurrent leases may arrive in any order. A replay of the
+//! caller's key is exempt, because its range may be older than other grants. Every grant, even a
+//! replayed one, must be above the sequence's floor.
 //!
-//! A new grant that is not above those ids is a *repeat*, and fences its sequence permanently. Each
+//! A grant that is not above those ids is a *repeat*, and fences its sequence permanently. Each
 //! rejected grant raises the cluster's mark, so a later lease would soon pass with ids that other
 //! workers hold.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, RwLock};
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::sync::IgnorePoison as _;
-use highwater_common::wire::{GrantBody, IdempotencyKey};
+use highwater_common::wire::GrantBody;
 
 use crate::types::LOG_TARGET;
 use crate::types::error::{ClientError, FenceReason};
@@ -35,15 +35,6 @@ const REMEMBERED_MAX: usize = 100_000;
 pub(crate) enum ReportedBy {
     Majority,
     Minority,
-}
-
-/// What a grant must exceed, besides the floor of its sequence.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Expected {
-    /// A new range, which must be above the highest id known when its request was sent.
-    Above(Option<u64>),
-    /// The original range of the caller's idempotency key, which may be below later grants.
-    Replay,
 }
 
 /// The effect of a repeat on later leases of its sequence.
@@ -62,39 +53,10 @@ pub(crate) struct Fence {
     /// The only cluster whose grants are accepted, if the user named one.
     pinned: Option<String>,
     after_repeat: AfterRepeat,
-    /// Whether a lease with the caller's key may have been granted without a response. A replay may
-    /// then be this client's own grant, which has raised the mark.
-    has_unknown_attempt: AtomicBool,
-    /// The sequence and the caller's key of each running lease.
-    keys_in_flight: Mutex<BTreeSet<(SequenceName, String)>>,
     seen: Mutex<FenceState>,
     /// The error of each fenced sequence, which is never forgotten. It has its own lock, so that a
     /// forked child can copy it while other threads read it. The lock order is `seen`, `fenced`.
     fenced: RwLock<BTreeMap<SequenceName, ClientError>>,
-}
-
-/// A lease with the caller's key. If it is dropped unsettled, an attempt has an unknown outcome.
-pub(crate) struct KeyedLease<'a> {
-    fence: &'a Fence,
-    entry: (SequenceName, String),
-    is_settled: bool,
-}
-
-impl KeyedLease<'_> {
-    /// Records that no attempt was granted without a response.
-    pub(crate) fn settle(&mut self) {
-        self.is_settled = true;
-    }
-}
-
-impl Drop for KeyedLease<'_> {
-    fn drop(&mut self) {
-        if !self.is_settled {
-            self.fence.has_unknown_attempt.store(true, Ordering::SeqCst);
-        }
-        let mut keys = self.fence.keys_in_flight.lock().ignore_poison();
-        keys.remove(&self.entry);
-    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -157,8 +119,6 @@ impl Fence {
         Self {
             pinned: self.pinned.clone(),
             after_repeat: self.after_repeat,
-            has_unknown_attempt: self.has_unknown_attempt.load(Ordering::SeqCst).into(),
-            keys_in_flight: Mutex::default(),
             seen: Mutex::new(seen.unwrap_or_default()),
             fenced: RwLock::new(fenced.unwrap_or_default()),
         }
@@ -171,24 +131,6 @@ impl Fence {
     pub(crate) fn check_sequence(&self, sequence: &SequenceName) -> Result<(), ClientError> {
         let fenced = self.fenced.read().ignore_poison();
         fenced.get(sequence).cloned().map_or(Ok(()), Err)
-    }
-
-    /// A retry that overlaps its first call treats that call as an unknown attempt.
-    pub(crate) fn start_keyed_lease(
-        &self,
-        sequence: &SequenceName,
-        key: &IdempotencyKey,
-    ) -> KeyedLease<'_> {
-        let entry = (sequence.clone(), key.as_str().to_owned());
-        let mut keys = self.keys_in_flight.lock().ignore_poison();
-        if !keys.insert(entry.clone()) {
-            self.has_unknown_attempt.store(true, Ordering::SeqCst);
-        }
-        KeyedLease {
-            fence: self,
-            entry,
-            is_settled: false,
-        }
     }
 
     pub(crate) fn pinned(&self) -> Option<&str> {
@@ -243,17 +185,21 @@ impl Fence {
         }
     }
 
-    /// Accepts and records a grant that is as `expected`, and above the sequence's floor.
+    /// Accepts and records a grant that is above `previous_highest` and the sequence's floor.
     ///
     /// # Errors
     /// [`ClientError::Fenced`] if the grant is not above those ids, comes from an older epoch or
     /// another cluster, or belongs to a fenced sequence.
-    pub(crate) fn admit(&self, grant: Grant, expected: Expected) -> Result<Grant, ClientError> {
+    pub(crate) fn admit(
+        &self,
+        grant: Grant,
+        previous_highest: Option<u64>,
+    ) -> Result<Grant, ClientError> {
         let sequence = &grant.body().sequence;
         let mut seen = self.seen.lock().ignore_poison();
         // The request may have been in flight when another one revealed a repeat.
         self.check_sequence(sequence)?;
-        let Err(reason) = self.check(&seen, &grant, expected) else {
+        let Err(reason) = self.check(&seen, &grant, previous_highest) else {
             seen.remember(&grant);
             return Ok(grant);
         };
@@ -262,10 +208,7 @@ impl Fence {
             grant: Box::new(grant.clone()),
             reason,
         };
-        // The replay of another client's grant does not raise the mark, and may predate a repair.
-        let may_be_own =
-            expected != Expected::Replay || self.has_unknown_attempt.load(Ordering::SeqCst);
-        if is_too_low && may_be_own && self.after_repeat == AfterRepeat::Stop {
+        if is_too_low && self.after_repeat == AfterRepeat::Stop {
             let mut fenced = self.fenced.write().ignore_poison();
             fenced.insert(sequence.clone(), error.clone());
         }
@@ -288,7 +231,7 @@ impl Fence {
         &self,
         seen: &FenceState,
         grant: &Grant,
-        expected: Expected,
+        previous_highest: Option<u64>,
     ) -> Result<(), FenceReason> {
         // A pinned client rejects every other cluster, even one with a higher epoch.
         if let Some(pinned) = self.pinned()
@@ -298,7 +241,7 @@ impl Fence {
             return Err(FenceReason::OtherCluster { seen });
         }
         seen.check_cluster(grant)?;
-        seen.check_ids(grant, expected)
+        seen.check_ids(grant, previous_highest)
     }
 }
 
@@ -355,11 +298,7 @@ impl FenceState {
 
     /// Rejects a grant that is not above the client's earlier grants. These are the grants that it
     /// had received when it sent the request, and all up to the floor.
-    fn check_ids(&self, grant: &Grant, expected: Expected) -> Result<(), FenceReason> {
-        let previous_highest = match expected {
-            Expected::Above(highest) => highest,
-            Expected::Replay => None,
-        };
+    fn check_ids(&self, grant: &Grant, previous_highest: Option<u64>) -> Result<(), FenceReason> {
         let known = self.sequence_state(&grant.body().sequence);
         let floor = known.floor_in(grant.epoch());
         // `None` is below every id, so the result is `None` only if there is no earlier grant.
@@ -411,7 +350,6 @@ mod tests {
     use highwater_common::sequence::RangeCount;
     use highwater_common::wire::Number;
 
-    use super::Expected::{Above, Replay};
     use super::*;
 
     fn name() -> SequenceName {
@@ -449,7 +387,7 @@ mod tests {
     /// Returns a fence that has accepted 11 to 20.
     fn fence_with_a_grant(after_repeat: AfterRepeat) -> Fence {
         let fence = Fence::new(None, after_repeat);
-        fence.admit(grant(11, 2, "a"), Above(None)).unwrap();
+        fence.admit(grant(11, 2, "a"), None).unwrap();
         fence
     }
 
@@ -458,7 +396,7 @@ mod tests {
         let fence = fence_with_a_grant(AfterRepeat::Stop);
         assert_eq!(fence.sequence_state(&name()).highest, Some(20));
 
-        let overlapping = fence.admit(grant(20, 3, "b"), Above(Some(20)));
+        let overlapping = fence.admit(grant(20, 3, "b"), Some(20));
 
         assert_eq!(
             overlapping.unwrap_err().to_string(),
@@ -471,31 +409,26 @@ mod tests {
 
     #[test]
     fn only_a_repeat_fences_its_sequence() {
-        let new = Above(Some(20));
-        for (case, granted, expected, is_accepted, is_fenced) in [
+        let new = Some(20);
+        for (case, granted, highest, is_accepted, is_fenced) in [
             ("next range", grant(21, 2, "a"), new, true, false),
             ("restored", grant(21, 3, "b"), new, true, false),
-            ("overtaken", grant(1, 2, "a"), Above(None), true, false),
-            ("replay", grant(1, 2, "a"), Replay, true, false),
-            ("replayed repeat", grant(1, 3, "b"), Replay, false, false),
+            ("overtaken or replayed", grant(1, 2, "a"), None, true, false),
             ("older epoch", grant(1, 1, "b"), new, false, false),
             ("other cluster", grant(1, 2, "b"), new, false, false),
             ("rolled back", grant(11, 2, "a"), new, false, true),
             ("restored too low", grant(11, 3, "b"), new, false, true),
+            ("replayed repeat", grant(1, 3, "b"), None, false, true),
         ] {
             let fence = fence_with_a_grant(AfterRepeat::Stop);
 
-            assert_eq!(
-                fence.admit(granted, expected).is_ok(),
-                is_accepted,
-                "{case}"
-            );
+            assert_eq!(fence.admit(granted, highest).is_ok(), is_accepted, "{case}");
 
             assert_eq!(fence.check_sequence(&name()).is_err(), is_fenced, "{case}");
             let later = fence.admit(grant(1_000, 4, "c"), new);
             assert_eq!(later.is_err(), is_fenced, "{case}");
             let albums = grant_of(&"albums".parse().unwrap(), 1, 4, "c");
-            fence.admit(albums, Above(None)).unwrap();
+            fence.admit(albums, None).unwrap();
         }
     }
 
@@ -503,15 +436,15 @@ mod tests {
     fn verifier_continues_after_a_repeat() {
         let fence = fence_with_a_grant(AfterRepeat::Continue);
 
-        fence.admit(grant(11, 2, "a"), Above(Some(20))).unwrap_err();
+        fence.admit(grant(11, 2, "a"), Some(20)).unwrap_err();
 
-        fence.admit(grant(21, 2, "a"), Above(Some(20))).unwrap();
+        fence.admit(grant(21, 2, "a"), Some(20)).unwrap();
     }
 
     #[test]
     fn child_stays_fenced_even_if_other_threads_were_leasing() {
         let fence = fence_with_a_grant(AfterRepeat::Stop);
-        fence.admit(grant(11, 2, "a"), Above(Some(20))).unwrap_err();
+        fence.admit(grant(11, 2, "a"), Some(20)).unwrap_err();
 
         let _admitting = fence.seen.lock().ignore_poison();
         let _checking = fence.fenced.read().ignore_poison();
@@ -527,12 +460,8 @@ mod tests {
             fence.sequence_state(&name()).highest,
         ];
 
-        fence
-            .admit(grant(11, 1, "a"), Above(previous_highest[0]))
-            .unwrap();
-        fence
-            .admit(grant(1, 1, "a"), Above(previous_highest[1]))
-            .unwrap();
+        fence.admit(grant(11, 1, "a"), previous_highest[0]).unwrap();
+        fence.admit(grant(1, 1, "a"), previous_highest[1]).unwrap();
 
         assert_eq!(fence.sequence_state(&name()).highest, Some(20));
     }
@@ -540,45 +469,42 @@ mod tests {
     #[test]
     fn every_grant_must_be_above_the_ids_of_earlier_epochs() {
         let fence = Fence::default();
-        let not_above = FenceReason::NotAbove { highest: 10 };
-        fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
+        fence.admit(grant(1, 1, "a"), None).unwrap();
+        fence.admit(grant(21, 2, "b"), None).unwrap();
+        fence.admit(grant(11, 2, "b"), None).unwrap();
 
-        assert_eq!(reason(fence.admit(grant(1, 2, "b"), Replay)), not_above);
-        fence.admit(grant(21, 2, "b"), Above(None)).unwrap();
-        fence.admit(grant(11, 2, "b"), Above(None)).unwrap();
-        let concurrent = fence.admit(grant(1, 2, "b"), Above(None));
-        assert_eq!(reason(concurrent), not_above);
+        let concurrent = fence.admit(grant(1, 2, "b"), None);
+
+        assert_eq!(reason(concurrent), FenceReason::NotAbove { highest: 10 });
     }
 
     #[test]
     fn grant_from_older_epoch_is_rejected() {
         let fence = Fence::default();
         let previous_highest = fence.sequence_state(&name()).highest;
-        fence
-            .admit(grant(1, 7, "b"), Above(previous_highest))
-            .unwrap();
+        fence.admit(grant(1, 7, "b"), previous_highest).unwrap();
 
-        let late = fence.admit(grant(100, 6, "a"), Above(previous_highest));
+        let late = fence.admit(grant(100, 6, "a"), previous_highest);
 
         assert_eq!(reason(late), FenceReason::OldEpoch { seen: 7 });
         // A restore produces a higher epoch, which is accepted.
-        fence.admit(grant(11, 8, "c"), Above(Some(10))).unwrap();
+        fence.admit(grant(11, 8, "c"), Some(10)).unwrap();
     }
 
     #[test]
     fn full_fence_forgets_idle_sequences_and_keeps_active_ones() {
         let fence = Fence::default();
         let idle = |number: usize| format!("s{number}").parse::<SequenceName>().unwrap();
-        fence.admit(grant(101, 1, "a"), Above(None)).unwrap();
+        fence.admit(grant(101, 1, "a"), None).unwrap();
         let fenced = "fenced".parse().unwrap();
         let repeat = grant_of(&fenced, 1, 1, "a");
-        fence.admit(repeat, Above(Some(10))).unwrap_err();
+        fence.admit(repeat, Some(10)).unwrap_err();
 
         for number in 0..=REMEMBERED_MAX {
             let granted = grant_of(&idle(number), 1, 1, "a");
-            fence.admit(granted, Above(None)).unwrap();
+            fence.admit(granted, None).unwrap();
             if number % 10_000 == 0 {
-                fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
+                fence.admit(grant(1, 1, "a"), None).unwrap();
             }
         }
 
@@ -593,17 +519,17 @@ mod tests {
     fn pinned_fence_rejects_another_cluster_of_any_epoch() {
         let fence = Fence::new(Some("a".to_owned()), AfterRepeat::Stop);
 
-        let restored = fence.admit(grant(1, 7, "b"), Above(None));
+        let restored = fence.admit(grant(1, 7, "b"), None);
 
         let seen = "a".to_owned();
         assert_eq!(reason(restored), FenceReason::OtherCluster { seen });
-        fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
+        fence.admit(grant(1, 1, "a"), None).unwrap();
     }
 
     #[test]
     fn child_inherits_the_fence_and_does_not_block_on_its_lock() {
         let fence = Fence::default();
-        fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
+        fence.admit(grant(1, 1, "a"), None).unwrap();
         assert_eq!(fence.after_fork().sequence_state(&name()).highest, Some(10));
 
         let _held = fence.seen.lock().ignore_poison();
@@ -614,9 +540,9 @@ mod tests {
     #[test]
     fn grant_from_other_cluster_in_same_epoch_is_rejected() {
         let fence = Fence::default();
-        fence.admit(grant(1, 1, "a"), Above(None)).unwrap();
+        fence.admit(grant(1, 1, "a"), None).unwrap();
 
-        let other = fence.admit(grant(100, 1, "b"), Above(None));
+        let other = fence.admit(grant(100, 1, "b"), None);
 
         let seen = "a".to_owned();
         assert_eq!(reason(other), FenceReason::OtherCluster { seen });

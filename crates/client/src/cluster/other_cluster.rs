@@ -160,8 +160,7 @@ impl Client {
             let detail = format!("{} does not belong to cluster {cluster}", attempt.node);
             return AttemptOutcome::Rejected(mismatch(detail, hint::CHECK_PIN));
         }
-        // An agent has served the request. A further one would spend a range, or hide a repeat in a
-        // replay.
+        // An agent has served the request. A further one could spend a range.
         let is_served = matches!(reply.outcome, AttemptOutcome::Success(_));
         if is_served && reply.address().is_some_and(|it| it.ip() == address.ip()) {
             return reply.outcome;

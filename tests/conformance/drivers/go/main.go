@@ -160,9 +160,6 @@ func (d *driver) handle(r request) (reply, error) {
 		return d.next(r)
 	case "lease":
 		return d.lease(r)
-	case "start_lease":
-		go func() { _, _ = d.lease(r) }()
-		return reply{}, nil
 	case "create":
 		return reply{}, d.client.CreateSequence(context.Background(), r.Sequence)
 	case "advance":

@@ -25,7 +25,6 @@ use tokio::time::{Instant, sleep};
 use super::buffer::Piece;
 use super::supply::Supply;
 use super::*;
-use crate::cluster::fence::Expected;
 use crate::{Client, ClientError, FakeCluster, FakeFault};
 
 /// A generous timeout for events that must happen.
@@ -206,7 +205,7 @@ async fn pretend_rollback(client: &Client, highest: u32) {
     let count = RangeCount::try_from(u64::from(highest)).unwrap();
     let seen = elsewhere.lease(&name, count).await.unwrap();
     let fence = &client.shared().fence;
-    fence.admit(seen, Expected::Above(None)).unwrap();
+    fence.admit(seen, None).unwrap();
 }
 
 fn is_fenced(handle: &Sequence) -> bool {

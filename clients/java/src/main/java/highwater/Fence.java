@@ -2,11 +2,8 @@ package highwater;
 
 import highwater.HighwaterException.Fenced;
 import java.util.LinkedHashMap;
-import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.function.Supplier;
 
 /**
  * Rejects grants that contradict earlier ones. They come from a cluster that was restored with too small an advance,
@@ -35,13 +32,6 @@ final class Fence {
     private final Map<String, History> sequences = new LinkedHashMap<>(16, 0.75f, true);
     /** The error message of each fenced sequence, which is never forgotten. A read takes no lock. */
     private final Map<String, String> repeats = new ConcurrentHashMap<>();
-    /**
-     * Whether a lease with the caller's key may have been granted without a response. A replay may then be this
-     * client's own grant, which has raised the mark.
-     */
-    private volatile boolean hasUnknownAttempt;
-    /** The sequence and the caller's key of each running lease. */
-    private final Set<List<String>> keysInFlight = ConcurrentHashMap.newKeySet();
     private String currentCluster;
     private long currentEpoch;
 
@@ -111,39 +101,7 @@ final class Fence {
      * Records the grant, or throws. {@code highestWhenSent} is the highest id known when the lease was sent, because
      * responses to concurrent leases may arrive in any order.
      */
-    void accept(Grant grant, long highestWhenSent) {
-        admit(grant, highestWhenSent, false);
-    }
-
-    /**
-     * Records a replay of the caller's key, or throws. It may be older than other grants, so it need only exceed the
-     * floor, and fences the sequence only after an unknown attempt.
-     */
-    void acceptReplay(Grant grant) {
-        admit(grant, NO_ID, true);
-    }
-
-    /** Runs a lease with the caller's key. A retry that overlaps its first call treats that as an unknown attempt. */
-    Grant runKeyedLease(String sequence, String key, Supplier<Grant> lease) {
-        List<String> entry = List.of(sequence, key);
-        if (!keysInFlight.add(entry)) {
-            hasUnknownAttempt = true;
-        }
-        try {
-            return lease.get();
-        } finally {
-            keysInFlight.remove(entry);
-        }
-    }
-
-    /** Records the attempts of a lease with the caller's key. */
-    void noteAttempts(Call call) {
-        if (call.hasUnknownAttempt()) {
-            hasUnknownAttempt = true;
-        }
-    }
-
-    private synchronized void admit(Grant grant, long highestWhenSent, boolean isReplay) {
+    synchronized void accept(Grant grant, long highestWhenSent) {
         String name = grant.sequence();
         Fenced repeat = repeat(name);
         if (repeat != null) {
@@ -160,9 +118,6 @@ final class Fence {
         if (grant.first() <= required) {
             String cause = "the cluster was rolled back, or restored with too small an advance";
             String reason = required + " was already granted, so " + cause;
-            if (isReplay && !hasUnknownAttempt) {
-                throw new Fenced(describe(grant, reason, HINT));
-            }
             String hint = "this client rejects every further lease of " + name + ": " + REPEAT_HINT;
             repeats.put(name, describe(grant, reason, hint));
             throw repeat(name);

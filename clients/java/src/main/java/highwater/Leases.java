@@ -48,9 +48,7 @@ final class Leases {
     /** Leases exactly {@code count} ids. The caller's {@code key} may be null. */
     Grant lease(String name, int count, String key, long until) {
         var call = new Call(request(name, count, key, Purpose.RANGE), until);
-        Grant grant = key == null
-                ? lease(call, name, count, false)
-                : fence.runKeyedLease(name, key, () -> lease(call, name, count, true));
+        Grant grant = lease(call, name, count, key != null);
         if (grant.count() < count) {
             throw new Overflow(name);
         }
@@ -126,19 +124,11 @@ final class Leases {
                 if (fence.usesOtherThan(grant.cluster())) {
                     topology.repeatCheck();
                 }
-                if (hasOwnKey && reply.headers().containsKey("idempotency-replayed")) {
-                    fence.noteAttempts(call);
-                    fence.acceptReplay(grant);
-                } else {
-                    fence.accept(grant, history.highest());
-                }
+                boolean isReplay = hasOwnKey && reply.headers().containsKey("idempotency-replayed");
+                // The original range of the caller's key may be below later grants.
+                fence.accept(grant, isReplay ? Fence.NO_ID : history.highest());
                 return grant;
             });
-        } catch (UnknownOutcome error) {
-            if (hasOwnKey) {
-                fence.noteAttempts(call);
-            }
-            throw error;
         } catch (Fenced error) {
             // No caller learns of a repeat while the handle still has ids of that sequence.
             if (repeat(name) != null) {

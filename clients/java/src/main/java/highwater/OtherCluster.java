@@ -97,7 +97,7 @@ final class OtherCluster {
             return skipped(attempt.node);
         }
         if (fence.pinned == null) {
-            // An agent has already served the request, and a further one would spend a range or hide a repeat.
+            // An agent has already served the request, and a further one could spend a range.
             boolean isKept = refusal.kind() == Reply.Kind.SUCCESS && refusal.isFrom(poll.responder());
             // The fence follows a higher epoch, and rejects any other grant.
             return isKept ? refusal : sender.send(request, attempt.continueAt(poll.responder()), null);

@@ -121,13 +121,12 @@ class FenceTest extends Support {
     }
 
     @Test
-    void grantsOfOtherClustersAndRejectedReplaysDoNotFenceTheSequence() {
+    void grantsOfOtherClustersDoNotFenceTheSequence() {
         var fence = new Fence(null);
         fence.accept(grant("photos", "own", 2), Fence.NO_ID);
 
         assertThrows(Fenced.class, () -> fence.accept(grant("photos", "old", 1), 1));
         assertThrows(Fenced.class, () -> fence.accept(grant("photos", "unrelated", 2), 1));
-        assertThrows(Fenced.class, () -> fence.acceptReplay(grant("photos", "restored", 3)));
 
         assertNull(fence.repeat("photos"));
     }
