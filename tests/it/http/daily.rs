@@ -232,6 +232,53 @@ async fn purge_that_may_forbid_names_in_use_is_rejected() {
 }
 
 #[tokio::test]
+async fn purge_rejects_a_date_only_if_its_year_is_last() {
+    let (_node, url, _directory) = start().await;
+    let year_first = [
+        "20201220",
+        "2020-12-20",
+        "20121220",
+        "2012122020",
+        "202012",
+        "2012-01",
+        "2020",
+        "2012001",
+        "201220",
+        "20-12-20",
+        "18616",
+        "1608422400",
+    ];
+    let year_last = [
+        "12312020",
+        "30062021",
+        "20122020",
+        "3112-2020",
+        "31122020_23",
+        "311220202359",
+        "122020",
+        "522020",
+        "3652020",
+    ];
+
+    for (case, date) in year_first.iter().chain(&year_last).enumerate() {
+        let prefix = format!("order:x{case}:");
+        let before = format!("{prefix}{date}");
+        lease(&url, &before).await;
+        let body = json!({"prefix": prefix, "before": before}).to_string();
+
+        let response = request(&url, "POST", "purges", &body).await;
+
+        let is_rejected = year_last.contains(date);
+        let status = if is_rejected { 400 } else { 200 };
+        assert_eq!(response.status, status, "{date}: {}", response.text);
+        assert_eq!(response.text.contains("has its year last"), is_rejected);
+        // The lowest name of the range.
+        let lowest = lease(&url, &format!("{prefix}0")).await;
+        assert_eq!(lowest.status == 201, is_rejected, "{date}");
+    }
+}
+
+#[tokio::test]
 async fn names_that_start_with_the_date_are_purged_with_the_prefix_of_the_hint() {
     let (_node, url, _directory) = start().await;
     let kept = ["20260101_log", "20991231_log", "order:20251231"];

@@ -6,6 +6,7 @@
 //! The checks run outside the state machine, so they can change without a feature level.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{PurgeBody, PurgedBody};
@@ -31,6 +32,8 @@ pub(crate) enum UnsafePurge {
         prefix: SequenceName,
         before: SequenceName,
     },
+    #[error("the date of {before} has its year last, so the range would include future dates")]
+    YearLast { before: SequenceName },
     #[error("sequence {name} is in the range, but does not have the format of {before}")]
     OtherFormat {
         name: SequenceName,
@@ -50,6 +53,10 @@ impl UnsafePurge {
             Self::NotDated { .. } => {
                 "put all that precedes the date in the prefix, or use the prefix 20 if the names \
                  start with the date; write the date like 20260101 or 2026-01-01"
+            }
+            Self::YearLast { .. } => {
+                "names can be purged only if their date starts with the year; retire these \
+                 sequences instead"
             }
             Self::OtherFormat { .. } => {
                 "write the date as the names do; if that sequence is no longer needed, retire it \
@@ -239,6 +246,11 @@ fn range(PurgeBody { prefix, before }: &PurgeBody) -> Result<NameRange, UnsafePu
     if label.ends_with(|last: char| last.is_ascii_digit()) {
         return Err(not_dated());
     }
+    // Such names do not sort by their dates: 01012027 is below 31122025.
+    if has_year_last(date) {
+        let before = before.clone();
+        return Err(UnsafePurge::YearLast { before });
+    }
     // Without a label, only a year distinguishes a date from any other number.
     if label.is_empty() && !starts_with_year(date) {
         return Err(not_dated());
@@ -266,6 +278,30 @@ fn is_date(text: &str) -> bool {
     groups.all(|group| {
         (1..=longest).contains(&group.len()) && group.bytes().all(|byte| byte.is_ascii_digit())
     })
+}
+
+/// Returns whether a year of this century follows a day and a month in either order, or the number
+/// of a month, week or day. A year with 2 digits cannot be told from a day.
+fn has_year_last(date: &str) -> bool {
+    let digits: String = date.chars().filter(char::is_ascii_digit).collect();
+    let is_between_1_and = |limit: u16, place: Range<usize>| {
+        let number = digits.get(place).and_then(|text| text.parse().ok());
+        number.is_some_and(|number| (1..=limit).contains(&number))
+    };
+    let has_year_at = |start: usize| digits.get(start..start + 2) == Some(CENTURY);
+    match digits.len() {
+        // These can also start with their year, as 202012 and 2012001 do.
+        6 | 7 if digits.starts_with(CENTURY) => false,
+        6 => is_between_1_and(53, 0..2) && has_year_at(2),
+        7 => is_between_1_and(366, 0..3) && has_year_at(3),
+        // A time may follow. In a date that starts with its year, no month is 20.
+        8 | 10 | 12 | 14 => {
+            let is_day_first = is_between_1_and(31, 0..2) && is_between_1_and(12, 2..4);
+            let is_month_first = is_between_1_and(12, 0..2) && is_between_1_and(31, 2..4);
+            (is_day_first || is_month_first) && has_year_at(4)
+        }
+        _ => false,
+    }
 }
 
 /// Compares the date in `name` with a day, as [`compare_date`] does. The date is in the same place
