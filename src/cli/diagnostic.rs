@@ -134,7 +134,7 @@ impl CliError {
             Self::Usage { diagnostic, .. }
             | Self::AfterChange { diagnostic, .. }
             | Self::Input { diagnostic, .. }
-            | Self::ForeignBackup { diagnostic }
+            | Self::BackupKept { diagnostic }
             | Self::Shard { diagnostic, .. } => diagnostic.clone(),
             Self::Client(error) => Diagnostic::from_client_error(error),
             Self::UnfinishedChange { error, retry } => Diagnostic::from_client_error(error)

@@ -205,9 +205,9 @@ pub(super) enum CliError {
     /// A file already exists and must not be overwritten.
     #[error("{} already exists; choose another name, or overwrite it with --force", path.display())]
     Exists { path: PathBuf },
-    /// A backup would overwrite that of an unrelated cluster.
+    /// A backup would overwrite a file that it cannot replace without a loss.
     #[error("{diagnostic}")]
-    ForeignBackup { diagnostic: Diagnostic },
+    BackupKept { diagnostic: Diagnostic },
     /// A file could not be written.
     #[error("cannot write {}", path.display())]
     Write { path: PathBuf, source: io::Error },
@@ -306,8 +306,10 @@ impl CliError {
             | Self::Restore(RestoreError::Raise(_))
             | Self::Inspect(InspectError::NotDataDirectory { .. }) => Exit::Usage,
             Self::Exists { .. }
-            | Self::ForeignBackup { .. }
-            | Self::Restore(RestoreError::NotEmpty { .. }) => Exit::Conflict,
+            | Self::BackupKept { .. }
+            | Self::Restore(
+                RestoreError::NotEmpty { .. } | RestoreError::BelowSetAsideMark { .. },
+            ) => Exit::Conflict,
             Self::NotPruned { .. } | Self::Init(InitError::AlreadyMember { .. }) => Exit::Conflict,
             Self::NoMember { .. } | Self::NoCode { .. } => Exit::NotFound,
             Self::Shard { exit, .. } => *exit,
@@ -376,7 +378,7 @@ impl CliError {
             Self::OutdatedNode(_) => ProblemCode::OlderNode.name(),
             Self::NoLearner => "no_learner",
             Self::SeveralLearners { .. } => "several_learners",
-            Self::Exists { .. } | Self::ForeignBackup { .. } => "file_exists",
+            Self::Exists { .. } | Self::BackupKept { .. } => "file_exists",
             Self::Write { .. } => "cannot_write",
             Self::Backup(_) => "invalid_backup",
             Self::Undecided { .. } => "undecided",

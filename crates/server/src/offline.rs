@@ -5,6 +5,6 @@ pub use crate::frontend::http::OPENAPI;
 pub use crate::store::{
     AdvanceEstimator, Backup, BackupError, EntryView, Evidence, InitError, InspectError,
     Inspection, LowEstimates, MarkGrowth, MarkView, RaisePolicy, RestoreError, RestoreSummary,
-    Verdict, VoteView, init, inspect, reset, restore, salvage, was_reset,
+    Verdict, VoteView, check_set_aside_marks, init, inspect, reset, restore, salvage, was_reset,
 };
 pub use crate::telemetry::audit::GrantLine;

@@ -9,6 +9,7 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use highwater_client::Client;
+use highwater_common::clock::unix_ms;
 use highwater_server::offline::{Backup, BackupError, salvage};
 use serde::Serialize;
 
@@ -21,6 +22,11 @@ use crate::cli::output::{Format, Output, or_dash};
 /// Maximum size of a backup that is held in memory because it passes through a pipe. A backup of
 /// 1,000,000 sequences with the longest names is less than half as large.
 const PIPED_BYTES_MAX: usize = 1 << 30;
+
+const OTHER_CLUSTER_HINT: &str = "check that you are backing up the right cluster and that it has \
+    not lost its data; then choose another name, or move the file away";
+const LOST_MARK_HINT: &str = "keep the file, and choose another name; if the cluster was rolled \
+    back or restored, it repeats ids until you follow docs/guide/clients.md#fenced-refills";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -39,7 +45,7 @@ With -, nothing is written until the whole backup is verified, and the summary
 goes to standard error. Use `set -o pipefail` to see a failure in a pipeline.
 
 Exit codes: 0 backup verified and written, 1 verification or a write failed,
-4 FILE already exists or is another cluster's backup, 8 no node sent a backup";
+4 FILE already exists and was kept, 8 no node sent a backup";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -47,7 +53,7 @@ pub(in crate::cli) struct Args {
     /// Output file, or - for standard output; written only after the backup is verified
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Overwrite FILE if it exists, unless it is the backup of an unrelated cluster
+    /// Overwrite FILE if it exists, unless it has a higher mark or is of an unrelated cluster
     #[arg(long)]
     force: bool,
     /// Read a stopped node's data directory, including its entire log, instead of the cluster
@@ -132,33 +138,40 @@ fn write_file(args: &Args, output: &Output) -> Result<(), CliError> {
     output.data(summary.text(&summary.file), &summary)
 }
 
-/// Fails if `file` may be the backup of a cluster that `new` does not continue. A job that reaches
-/// the wrong cluster would otherwise destroy the only backup of the right one.
+/// Fails if `file` may be the only record of another cluster, or of ids that `new` lacks.
 fn check_replaceable(file: &Path, new: &Backup) -> Result<(), CliError> {
     if !file.is_file() {
         return Ok(());
     }
+    let kept = |why: String, hint: &str| {
+        let what = format!("{} was not replaced", file.display());
+        let diagnostic = Diagnostic::new(what).because(why).hint(hint);
+        Err(CliError::BackupKept { diagnostic })
+    };
     let opened = File::open(file).map_err(|source| BackupError::unreadable(file, source));
-    let why = match opened.and_then(|opened| Backup::read(opened, file)) {
-        Ok(old) if new.continues(&old) => return Ok(()),
-        Ok(old) => format!(
-            "it is a backup of cluster {}; cluster {} was not restored from that cluster, or was \
-             restored before that backup was taken",
-            old.cluster, new.cluster
-        ),
+    let old = match opened.and_then(|opened| Backup::read(opened, file)) {
+        Ok(old) => old,
         Err(error) if error.may_be_valid() => {
-            format!("its cluster is unknown: {}", one_line(&error))
+            let why = format!("its cluster is unknown: {}", one_line(&error));
+            return kept(why, OTHER_CLUSTER_HINT);
         }
         // No restore can use the file.
         Err(_) => return Ok(()),
     };
-    let diagnostic = Diagnostic::new(format_args!("{} was not replaced", file.display()))
-        .because(why)
-        .hint(
-            "check that you are backing up the right cluster and that it has not lost its data; \
-             then choose another name, or move the file away",
+    // The marks alone cannot show this, because a staging clone may be ahead in every sequence.
+    if !new.continues(&old) {
+        let why = format!(
+            "it is a backup of cluster {}; cluster {} was not restored from that cluster, or was \
+             restored before that backup was taken",
+            old.cluster, new.cluster
         );
-    Err(CliError::ForeignBackup { diagnostic })
+        return kept(why, OTHER_CLUSTER_HINT);
+    }
+    if let Some((name, mark)) = new.table.first_uncovered_mark(&old.table, unix_ms()) {
+        let why = format!("sequence {name} has the mark {mark} there, but not in the new backup");
+        return kept(why, LOST_MARK_HINT);
+    }
+    Ok(())
 }
 
 impl Args {

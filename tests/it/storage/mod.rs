@@ -6,6 +6,7 @@ mod directory_lost;
 mod file_modes;
 mod fsync;
 pub(crate) mod inspect;
+mod known_marks;
 mod restore;
 mod restore_advance;
 mod restore_floors;

@@ -18,7 +18,9 @@ use std::mem;
 use std::path::{Path, PathBuf};
 
 use highwater_server::config::{API_LISTEN_DEFAULT, ConfigError, PEER_LISTEN_DEFAULT};
-use highwater_server::offline::{RaisePolicy, RestoreError, RestoreSummary, restore};
+use highwater_server::offline::{
+    RaisePolicy, RestoreError, RestoreSummary, check_set_aside_marks, restore,
+};
 use highwater_server::telemetry::audit::{AuditFile, Event};
 use highwater_server::types::Address;
 use rustix::process::getuid;
@@ -77,7 +79,7 @@ Exit codes:
   1  The backup is corrupt, truncated or from a later version
   2  An option is missing, an advance or floor is invalid, or an estimate may be
      too low and you did not accept it
-  4  DIR is not empty";
+  4  DIR is not empty, or reset has set a higher mark aside in it";
 
 /// Maximum number of sequences in text output.
 const SHOWN_MAX: usize = 50;
@@ -169,10 +171,10 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
     }
     if args.dry_run {
         preview(backups, Some(raise), &sources, output)?;
-        // Fail as the restore would if the options leave out a sequence.
-        raise
-            .apply(&backups.merged.table)
-            .map_err(RestoreError::from)?;
+        // Fail as the restore would if the options leave out a sequence, or raise one too little.
+        let backup = &backups.merged;
+        let raised = raise.apply(&backup.table).map_err(RestoreError::from)?;
+        check_set_aside_marks(&args.data_dir, backup.cluster, &raised, raise.now_ms)?;
         return Ok(Exit::Ok);
     }
     // No advance protects against a cluster that is still granting.

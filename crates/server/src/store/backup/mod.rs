@@ -13,6 +13,7 @@ pub(super) mod raise;
 mod reader;
 pub(super) mod restore;
 pub(super) mod salvage;
+pub(super) mod set_aside;
 
 use std::io::{self, Write};
 

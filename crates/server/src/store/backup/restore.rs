@@ -11,12 +11,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use highwater_common::sequence::SequenceName;
 use openraft::vote::{RaftLeaderId, RaftVote};
 use tokio::sync::oneshot;
 
 use super::Backup;
 use super::raise::{RaiseError, RaisePolicy};
 use super::salvage::salvage;
+use super::set_aside::check_set_aside_marks;
 use crate::formats::{LogIdFormat, VoteFormat};
 use crate::store::db::{Database, MetaKey, WriteBatch};
 use crate::store::disk::bootstrap_state::BootstrapState;
@@ -26,6 +28,7 @@ use crate::store::disk::names::{IDENTITY_NAME, REMOVED_NAME};
 use crate::store::disk::reset::{latest_started_copy, was_reset};
 use crate::store::disk::{directory, durable_file};
 use crate::store::error::StoreError;
+use crate::store::inspect::InspectError;
 use crate::store::io_hook::IoHook;
 use crate::store::log::superblock::{HardState, Owner, Superblock};
 use crate::store::recovery::Paths;
@@ -66,6 +69,22 @@ pub enum RestoreError {
         /// The data that was set aside.
         path: PathBuf,
     },
+    /// The directory holds a higher mark of the backup's cluster.
+    #[error(
+        "sequence {name} would repeat ids, because it has the mark {mark} in the data that reset \
+         has set aside; run `{command}`, and restore that file together with the other backups"
+    )]
+    BelowSetAsideMark {
+        /// The first such sequence.
+        name: SequenceName,
+        /// Its mark in the data that was set aside.
+        mark: u64,
+        /// The command that backs up that data.
+        command: String,
+    },
+    /// The marks that were set aside cannot be read for lack of a temporary directory.
+    #[error("cannot check the marks that reset has set aside")]
+    Unchecked(#[source] InspectError),
     /// The marks cannot be raised as instructed.
     #[error(transparent)]
     Raise(#[from] RaiseError),
@@ -86,7 +105,8 @@ pub struct RestoreSummary {
 /// Creates a data directory from a backup, with raised marks. The node becomes the only member of
 /// a new cluster, at the given addresses.
 ///
-/// Fails if the directory is not empty or not writable, or if the marks cannot be raised.
+/// Fails if the directory is not empty or not writable, or if the marks cannot be raised. Also
+/// fails if data that was set aside there shows that ids would repeat.
 pub fn restore(
     path: &Path,
     backup: &Backup,
@@ -105,6 +125,7 @@ pub fn restore(
     {
         return Err(RestoreError::Outdated { path });
     }
+    check_set_aside_marks(path, backup.cluster, &table, raise.now_ms)?;
 
     let incarnation = Incarnation::generate();
     let node = NodeId::from(if was_reset(path) { NODE_AFTER_RESET } else { 1 });

@@ -18,6 +18,7 @@ use super::names::{
 use super::removal::{ignore_missing, move_files};
 use super::{directory, durable_file, identity, permissions};
 use crate::store::error::StoreError;
+use crate::types::ClusterId;
 
 /// Sets aside the data in a directory, which is created if needed. Returns the latest copy that
 /// holds a store, which may come from an earlier reset.
@@ -68,11 +69,28 @@ pub(crate) fn latest_started_copy(path: &Path) -> Option<PathBuf> {
     latest_copy(path, has_served).ok()?
 }
 
+/// Returns the copies whose identity file names this cluster, the latest first.
+pub(crate) fn copies_of_cluster(path: &Path, cluster: ClusterId) -> Vec<PathBuf> {
+    let cluster_of = |copy: &Path| {
+        let (identity, _) = identity::read(copy).ok()??;
+        Some(identity.formation?.cluster)
+    };
+    let mut copies = latest_first(path).unwrap_or_default();
+    copies.retain(|copy| cluster_of(copy) == Some(cluster));
+    copies
+}
+
 fn latest_copy(path: &Path, is_wanted: fn(&Path) -> bool) -> io::Result<Option<PathBuf>> {
+    Ok(latest_first(path)?.into_iter().find(|copy| is_wanted(copy)))
+}
+
+/// Returns the complete copies in a data directory, the latest first.
+fn latest_first(path: &Path) -> io::Result<Vec<PathBuf>> {
     let copies = path.join(RESET_NAME);
-    let numbers = copy_numbers(&copies)?.into_iter();
-    let mut paths = numbers.map(|number| copies.join(number.to_string()));
-    Ok(paths.rfind(|copy| is_wanted(copy)))
+    let numbers = copy_numbers(&copies)?.into_iter().rev();
+    Ok(numbers
+        .map(|number| copies.join(number.to_string()))
+        .collect())
 }
 
 /// Returns the numbers of the complete copies, in ascending order.

@@ -17,6 +17,7 @@
 
 mod apply;
 mod column;
+mod coverage;
 mod key_queue;
 mod keys;
 mod merge;
