@@ -90,7 +90,7 @@ pub(super) struct Connect {
 }
 
 impl Connect {
-    /// Returns a client for taking ids or making changes. It uses only the pinned cluster.
+    /// Returns a client for leases, changes, checks and exports. It uses only the pinned cluster.
     pub(super) fn client(&self) -> Result<Client, CliError> {
         Ok(self.pin().apply(self.builder())?.build()?)
     }

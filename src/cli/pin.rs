@@ -1,11 +1,13 @@
 //! The cluster id to which a command is pinned.
 //!
-//! A command that takes ids or changes anything uses only the pinned cluster. A command that only
-//! reads works with any cluster and warns of a mismatch, because an operator needs it to find the
-//! cause, and to back up a cluster that was just restored. For the same reason, a malformed pin
-//! stops only the commands that must honor it.
+//! A command that takes ids or changes anything uses only the pinned cluster. So does a check or an
+//! export, because the next step relies on its result. Any other read works with any cluster and
+//! warns of a mismatch, because an operator needs it to find the cause, and to back up a cluster
+//! that was just restored. For the same reason, a malformed pin stops only the commands that must
+//! honor it.
 
-use highwater_client::ClientBuilder;
+use highwater_client::{ClientBuilder, ClientError};
+use highwater_common::wire::{ProblemCode, hint};
 use highwater_server::types::ClusterId;
 
 use super::error::CliError;
@@ -16,7 +18,7 @@ const SETTING: &str = "--cluster-id or HIGHWATER_CLUSTER_ID";
 // A doc comment here would become the description of the command.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(super) struct ClusterPin {
-    /// Expected cluster id; with another cluster, leases and changes fail, and reads warn
+    /// Expected cluster id; with another cluster, leases, changes, checks and exports fail
     #[arg(long, value_name = "ID", env = "HIGHWATER_CLUSTER_ID")]
     pub(super) cluster_id: Option<String>,
 }
@@ -24,8 +26,27 @@ pub(super) struct ClusterPin {
 impl ClusterPin {
     /// Restricts a client to the pinned cluster, if there is one. Fails if the pin is malformed.
     pub(super) fn apply(&self, client: ClientBuilder) -> Result<ClientBuilder, CliError> {
+        Ok(match self.validated()? {
+            Some(id) => client.cluster_id(id),
+            None => client,
+        })
+    }
+
+    /// Fails if the pin is malformed, or is not the id of `cluster`.
+    pub(super) fn require(&self, cluster: &str) -> Result<(), CliError> {
+        self.validated()?;
+        let Some(pinned) = self.mismatch(cluster) else {
+            return Ok(());
+        };
+        let detail = format!("this is cluster {cluster}, not {pinned}");
+        let problem = Box::new(ProblemCode::ClusterMismatch.problem(detail, hint::CHECK_PIN));
+        Err(ClientError::Refused { problem }.into())
+    }
+
+    /// Returns the pin, if there is one. Fails if it is malformed.
+    fn validated(&self) -> Result<Option<&str>, CliError> {
         let Some(text) = &self.cluster_id else {
-            return Ok(client);
+            return Ok(None);
         };
         if text.parse::<ClusterId>().is_err() {
             return Err(CliError::usage(&format!(
@@ -33,7 +54,7 @@ impl ClusterPin {
                 describe(text)
             )));
         }
-        Ok(client.cluster_id(text))
+        Ok(Some(text))
     }
 
     /// Describes the pin if it is not the id of `cluster`.

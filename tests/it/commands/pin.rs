@@ -40,20 +40,27 @@ const WRITES: [&str; 23] = [
     "token revoke web",
 ];
 
-/// The commands that only read, with their exit codes.
-const READS: [(&str, i32); 15] = [
-    ("status", 0),
+/// The checks and exports, with their exit codes on the pinned cluster.
+const CHECKS: [(&str, i32); 7] = [
+    ("status --check", 0),
     ("cluster status --check", 0),
     ("cluster status --can-stop 1", 8),
+    ("sequence check marks.csv", 10),
+    ("sequence check marks.csv --margin", 10),
+    ("sequence export", 0),
+    ("sequence export orders", 0),
+];
+
+/// The other commands that only read, with their exit codes.
+const READS: [(&str, i32); 11] = [
+    ("status", 0),
     ("wait", 0),
     ("member list", 0),
     ("backup latest.backup --force", 0),
     ("sequence list", 0),
-    ("sequence export", 0),
     ("sequence show orders", 0),
     ("sequence show missing", 3),
     ("sequence time events 1", 0),
-    ("sequence check marks.csv", 10),
     ("token list", 0),
     ("token show web", 0),
     ("token sequence-limit web", 0),
@@ -138,6 +145,24 @@ async fn writes_fail_on_another_cluster_until_the_pin_is_corrected() {
 }
 
 #[tokio::test]
+async fn checks_and_exports_fail_on_another_cluster_until_the_pin_is_corrected() {
+    let cluster = Cluster::start().await;
+    let id = &cluster.id;
+
+    for (command, expected) in CHECKS {
+        let CliOutput { exit, out, err } = cluster.run(OTHER_ID, command).await;
+        assert_eq!((exit, out.as_str()), (4, ""), "{command}: {err}");
+        for part in [OTHER_ID, id, "HIGHWATER_CLUSTER_ID"] {
+            assert!(err.contains(part), "{command}: {err}");
+        }
+
+        let CliOutput { exit, err, .. } = cluster.run(&id.to_uppercase(), command).await;
+        assert_eq!(exit, expected, "{command}: {err}");
+        assert!(!err.contains("HIGHWATER_CLUSTER_ID"), "{command}: {err}");
+    }
+}
+
+#[tokio::test]
 async fn reads_work_on_any_cluster_and_warn_only_of_a_mismatch() {
     let cluster = Cluster::start().await;
     let id = &cluster.id;
@@ -163,12 +188,13 @@ async fn reads_work_on_any_cluster_and_warn_only_of_a_mismatch() {
 }
 
 #[tokio::test]
-async fn malformed_pin_stops_writes_and_makes_reads_warn() {
+async fn malformed_pin_stops_writes_and_checks_and_makes_reads_warn() {
     let cluster = Cluster::start().await;
     let problem = "HIGHWATER_CLUSTER_ID is \"prod\", which is not 32 hexadecimal digits";
 
     let writes = WRITES.map(|command| (command, 2));
-    for (command, expected) in writes.into_iter().chain(READS) {
+    let checks = CHECKS.map(|(command, _)| (command, 2));
+    for (command, expected) in writes.into_iter().chain(checks).chain(READS) {
         let CliOutput { exit, err, .. } = cluster.run("prod", command).await;
         assert_eq!(exit, expected, "{command}: {err}");
         assert_eq!(err.matches(problem).count(), 1, "{command}: {err}");
@@ -184,6 +210,7 @@ fn every_command_that_takes_a_url_is_listed_as_a_read_or_a_write() {
     // PostgreSQL, in tests/system/postgres/test_convert.py.
     let listed = [
         &WRITES[..],
+        &CHECKS.map(|(command, _)| command),
         &READS.map(|(command, _)| command),
         &["agent", "top", "postgres convert", "postgres check"],
     ]

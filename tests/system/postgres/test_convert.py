@@ -138,7 +138,7 @@ class Refusals(Conversion):
 
         self.assertTrue(shard.is_untouched())
 
-    def test_other_cluster_than_the_pinned_one_about_which_check_only_warns(self):
+    def test_other_cluster_than_the_pinned_one(self):
         shard = self.shard()
         pin = ["--cluster-id", "0123456789abcdef" * 2]
 
@@ -146,7 +146,7 @@ class Refusals(Conversion):
         self.assert_refused(shard, options=pin, words="HIGHWATER_CLUSTER_ID")
 
         self.convert(shard)
-        self.assertIn("HIGHWATER_CLUSTER_ID", self.check(shard, *pin))
+        self.assertIn("HIGHWATER_CLUSTER_ID", self.check(shard, *pin, code=CONFLICT))
 
     def test_cluster_without_tokens(self):
         listener = f"127.0.0.1:{claim_port(self)}"

@@ -31,7 +31,9 @@ Exit codes with --check: 0 healthy, 10 granting ids but degraded, 8 unable to
 grant ids, or no node responded
 
 Exit codes with --can-stop: 0 a healthy quorum would remain, 8 it would not,
-3 the node is not a member";
+3 the node is not a member
+
+Both checks exit with 4 if the cluster is not the one in --cluster-id.";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -123,7 +125,11 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
         } => {
             let status = block_on(connect.unpinned_client()?.cluster())??;
             let pin = connect.pin();
-            pin.warn_of_mismatch(&status.cluster, output);
+            if *check || can_stop.is_some() {
+                pin.require(&status.cluster)?;
+            } else {
+                pin.warn_of_mismatch(&status.cluster, output);
+            }
             let health = status.health()?;
             if *check {
                 let check = Check::of(health);

@@ -30,7 +30,7 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
-    let client = args.connect.unpinned_client()?;
+    let client = args.connect.client()?;
     let shards = args.shards.connect().await?;
     let mut surveys = read::surveys(&shards).await?;
     let report = match check::run(&shards, &mut surveys, &client, args.tables.selection()).await {
@@ -44,7 +44,6 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
             return Err(error.into());
         }
     };
-    args.connect.pin().warn_of_mismatch(&report.cluster, output);
     findings::print("problem", &report.problems, output);
     findings::print("warning", &report.warnings, output);
     let shards = counted(surveys.len(), "shard");

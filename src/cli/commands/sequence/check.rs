@@ -61,9 +61,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         Dumps::Accepted
     };
     let marks = read(&args.files, &args.skip, dumps, output)?;
-    let report = args.connect.read(output, |client| {
-        block_on(check(client, marks, args, output))?
-    })?;
+    let client = args.connect.client()?;
+    let report = block_on(check(&client, marks, args, output))??;
     output.data(describe_margins(&report.margins, report.text()), &report)?;
     Ok(if report.findings.is_empty() {
         Exit::Ok

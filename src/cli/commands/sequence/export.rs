@@ -74,8 +74,8 @@ enum AtLeast {
 }
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
-    args.connect
-        .read(output, |client| block_on(export(args, client, output))?)
+    let client = args.connect.client()?;
+    block_on(export(args, &client, output))?
 }
 
 async fn export(args: &Args, client: &Client, output: &Output) -> Result<(), CliError> {
