@@ -18,6 +18,8 @@ Examples:
   highwater init --data-dir /var/lib/highwater
   highwater serve --data-dir /var/lib/highwater
 
+Run it as the node's user, because only the directory's owner can use its files.
+
 Run it once for each initial node of a new cluster. Never run it from a startup
 script or to replace a lost directory: a new cluster grants the same ids again.
 Nodes that use --join and directories created by restore do not need it.

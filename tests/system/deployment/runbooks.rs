@@ -171,7 +171,7 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
 
     site.sh("cd ~/production; ./cli sequence create orders --increment 50; ./cli lease orders 100");
     let advanced = site.sh("~/production/cli sequence advance orders 3000000000");
-    assert!(advanced.contains("from 4951 "), "{advanced}");
+    assert!(advanced.contains("from 4951 to 3000000001"), "{advanced}");
     site.follow(read_page(DEPLOYMENT), "### Recover from a mistaken advance");
     assert_eq!(site.sh("~/production/cli next orders-2 2"), "5001\n5051\n");
 
