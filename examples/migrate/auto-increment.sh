@@ -392,7 +392,7 @@ require_mark() {
     local ids=("$@") i top=0
     for i in "${!ids[@]}"; do ((ids[i] <= ids[top])) || top=$i; done
     ((ids[top] <= mark)) ||
-        fail "${shards[top]} stores the id ${ids[top]}, which $name has not granted, so ids may repeat: run \`highwater sequence advance $name ${ids[top]}\`, restart the writers that have moved, and search for duplicates"
+        fail "${shards[top]} stores the id ${ids[top]}, which $name has not granted, so ids may repeat: run \`highwater sequence advance $name ${ids[top]} --yes\`, restart the writers that have moved, and search for duplicates"
 }
 
 # A trigger runs as the account that created it, and fails every insert if that account no longer exists.

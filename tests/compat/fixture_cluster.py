@@ -75,7 +75,7 @@ class Cluster:
             f"sequence create {prefix}-plain",
             f"sequence create {prefix}-unused --start 7 --increment 5 --column int4 --max-lease 50",
             f"sequence create {prefix}-wide --max-value 18446744073709551615",
-            f"sequence advance {prefix}-wide 18446744073709551000",
+            f"sequence advance {prefix}-wide 18446744073709551000 --yes",
             f"sequence create {prefix}-exhausted --max-value 10",
             f"lease {prefix}-exhausted 10",
             f"sequence create {prefix}-retired",
@@ -131,7 +131,7 @@ class Cluster:
             f"sequence alter {prefix}-converted --time tso --column bigint --allow-string-ids",
             # The mark is in the year 2093, so only the stored mark keeps the next id above it.
             f"sequence create {prefix}-ahead --time js",
-            f"sequence advance {prefix}-ahead 8800000000000000",
+            f"sequence advance {prefix}-ahead 8800000000000000 --yes",
         )
         for name in ("js", "snowflake"):
             self.post_keyed(f"/v1/sequences/{prefix}-{name}/leases", {"count": 3}, "admin.token")

@@ -97,8 +97,8 @@ restore b --data-dir known --advance-by 1 --all-sequences-known --old-cluster-is
 sequence create timed --time js; sequence show timed; lease timed; sequence time timed 256921234567890; sequence time p 1
 sequence create custom --time 1420070400000:22; sequence create tso --time tso; sequence create bad --time nonsense
 sequence create converted; sequence alter converted --time snowflake --column bigint --allow-string-ids; sequence list --prefix timed
-sequence advance timed 8800000000000000; sequence retire timed; sequence import leaf.csv; sequence import dump.sql --skip c
-sequence create small:1 --max-value 9; lease small:1 5; sequence advance tso 9000000000000000000; backup timed; inspect timed
+sequence advance timed 8800000000000000 --yes; sequence retire timed; sequence import leaf.csv; sequence import dump.sql --skip c
+sequence create small:1 --max-value 9; lease small:1 5; sequence advance tso 9000000000000000000 --yes; backup timed; inspect timed
 restore timed --data-dir estimated --advance-suggested --yes --old-cluster-is-stopped
 restore b --data-dir evidence --floors grants --floors prometheus.json --floors timed --floors known --old-cluster-is-stopped --yes
 reset --data-dir known; reset --data-dir node-1; backup from-reset --from-dir known/reset/1

@@ -52,7 +52,8 @@ public final class Driver {
             case "open" -> open(request);
             case "create" -> client.createSequence(field(request, "sequence"));
             case "advance" -> {
-                return "\"changed\":" + field(change("advance", handle.name(), field(request, "to")), "changed");
+                String output = change("advance", handle.name(), field(request, "to"), "--yes");
+                return "\"changed\":" + field(output, "changed");
             }
             case "retire" -> change("retire", handle.name());
             case "discard" -> handle.discard();

@@ -70,7 +70,7 @@ class Driver:
         return json.loads(output)
 
     def advance(self, to):
-        return {"changed": self.change("advance", self.name, to)["changed"]}
+        return {"changed": self.change("advance", self.name, to, "--yes")["changed"]}
 
     def retire(self):
         self.change("retire", self.name)

@@ -158,7 +158,7 @@ async fn advance_above_the_last_value_exhausts_the_sequence_and_a_higher_maximum
             "",
             0,
         );
-        let advanced = node.run(&format!("sequence advance {name} {used}"), "", 0);
+        let advanced = node.run(&format!("sequence advance {name} {used} --yes"), "", 0);
         assert_eq!(advanced.out, format!("{name} advanced to {used}\n"));
 
         let altered = node.run(

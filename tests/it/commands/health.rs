@@ -220,7 +220,7 @@ async fn every_node_exports_the_verdict_that_it_reports() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs script(1): run scripts/test-system"]
-async fn large_advance_requires_confirmation_only_on_a_terminal() {
+async fn large_advance_asks_for_confirmation_on_a_terminal() {
     let directory = tempfile::tempdir().unwrap();
     let data_dir = directory.path().join("data");
     let _node = Node::start(&directory.path().join("log"), serve_args(&data_dir));
@@ -238,7 +238,7 @@ async fn large_advance_requires_confirmation_only_on_a_terminal() {
         ("1001", None, 4, 500),
         ("760", Some("y\n"), 0, 760),
         ("900 --yes", None, 0, 900),
-        ("990 < /dev/null", None, 0, 990),
+        ("990 < /dev/null", None, 2, 900),
     ] {
         let command = format!("'{program}' sequence advance --url {url} p {arguments}");
         let mut terminal = Terminal::run(&command, &[]);

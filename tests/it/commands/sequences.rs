@@ -223,6 +223,29 @@ async fn retired_sequence_rejects_leases_and_resumes_when_recreated() {
 }
 
 #[tokio::test]
+async fn advance_past_half_of_the_remaining_ids_needs_yes_without_a_terminal() {
+    let shell = Shell::start().await;
+    shell.out("sequence create p --max-value 1000");
+
+    // Each case continues from the mark of the one before it.
+    for (arguments, exit, high) in [
+        ("500", 0, 500),
+        ("500", 0, 500),
+        ("751 --dry-run", 0, 500),
+        ("1001", 4, 500),
+        ("751", 2, 500),
+        ("751 --yes", 0, 751),
+        ("751", 0, 751),
+    ] {
+        let output = shell.run(&format!("sequence advance p {arguments}"));
+
+        assert_eq!(output.exit, exit, "{arguments}: {}", output.err);
+        assert_eq!(output.err.contains("pass --yes"), exit == 2, "{arguments}");
+        assert_eq!(shell.json("sequence show p")["high"], high, "{arguments}");
+    }
+}
+
+#[tokio::test]
 async fn dry_run_previews_and_changes_nothing() {
     let shell = Shell::start().await;
     shell.out("sequence create p --max-value 100");

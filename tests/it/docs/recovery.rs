@@ -77,7 +77,8 @@ async fn pinned_client_gets_new_ids_after_the_recovery_that_its_error_links_to()
     let follow = |step: &Example, variables: &str| sh(&format!("{variables}\n{}", step.command));
     worker.close().await;
     let status = follow(compare, &format!("URL={url}"));
-    let floor = highest + INCREMENT;
+    // This is more than half of the sequence's ids, and the shell has no terminal.
+    let floor = highest + 1_500_000_000;
     follow(advance, &format!("URL={url} NAME=orders FLOOR={floor}"));
     let pinned = client(&url).cluster_id(cluster_id(&status));
     let worker = pinned.build().unwrap().sequence("orders").unwrap();

@@ -260,7 +260,7 @@ async fn retired_sequence_gets_a_higher_max_value_only_with_a_margin() {
     // A lease would give the backup a rate, and the suggested advance would then depend on time.
     let full = [
         "sequence create p --max-value 1000",
-        "sequence advance p 1000",
+        "sequence advance p 1000 --yes",
     ];
     let mut drill = Drill::with_backup_after(&full).await;
     drill.restore(&["--advance-suggested", "--yes"]).await;
@@ -468,7 +468,7 @@ async fn suggested_advance_skips_a_share_of_each_sequence() {
         "sequence create photos",
         "sequence create even --start 2 --increment 2 --max-value 2000",
         "sequence create full --max-value 1000",
-        "sequence advance full 900",
+        "sequence advance full 900 --yes",
     ])
     .await;
 
@@ -495,7 +495,7 @@ async fn drill_with_low_estimates() -> Drill {
     Drill::with_backup_after(&[
         "lease photos",
         "sequence create orders --column int4",
-        "sequence advance orders 2000000000",
+        "sequence advance orders 2000000000 --yes",
         "sequence create day:20261225 --max-value 99999 --max-lease 10",
         "sequence advance day:20261225 30000",
     ])

@@ -533,13 +533,13 @@ class Recipe(Shards):
     def test_check_fails_once_a_band_or_the_gap_is_80_percent_full(self):
         self.follow(BEGIN)
         self.set_counter(0, BANDS[0][7_900_000])
-        self.node.cli("sequence", "advance", "comments", GAP[23_000_000])
+        self.node.cli("sequence", "advance", "comments", GAP[23_000_000], "--yes")
         self.follow(CHECK)
 
         self.set_counter(0, BANDS[0][8_100_000])
         self.assert_fails(CHECK[0], "80% of its band: run begin")
         self.follow(BEGIN)
-        self.node.cli("sequence", "advance", "comments", GAP[25_000_000])
+        self.node.cli("sequence", "advance", "comments", GAP[25_000_000], "--yes")
         self.assert_fails(CHECK[0], "the gap has only")
 
     def test_shard_without_a_spare_band_can_finish(self):
@@ -554,7 +554,7 @@ class Recipe(Shards):
 
     def test_full_gap_fails_leases_until_the_sequence_continues_above_the_bands(self):
         self.follow(BEGIN)
-        self.node.cli("sequence", "advance", "comments", GAP[-2])
+        self.node.cli("sequence", "advance", "comments", GAP[-2], "--yes")
         comments = self.node.admin.sequence("comments")
         self.assertEqual(comments.next_id(), GAP[-1])
         self.assertRaisesRegex(highwater.Refused, "exhausted", comments.next_id)
@@ -565,7 +565,7 @@ class Recipe(Shards):
 
     def test_raised_maximum_without_an_advance_fails_inserts_instead_of_repeating_an_id(self):
         self.follow(BEGIN)
-        self.node.cli("sequence", "advance", "comments", GAP[-1])
+        self.node.cli("sequence", "advance", "comments", GAP[-1], "--yes")
         generated = self.generate(0)
 
         self.node.cli("sequence", "alter", "comments", "--column", "int")
@@ -1039,9 +1039,9 @@ class ReleasedBands(Shards):
         self.shards[0].run("INSERT INTO comments (id) VALUES (4000)")
         self.import_marks("shard2.tsv")
 
-        self.assert_fails(FIRST_CHECK[0], "`highwater sequence advance comments 4000`")
+        self.assert_fails(FIRST_CHECK[0], "`highwater sequence advance comments 4000 --yes`")
 
-        self.shell("highwater sequence advance comments 4000")
+        self.shell("highwater sequence advance comments 4000 --yes")
         self.follow(FIRST_CHECK)
 
     def test_finish_skips_the_widest_bands_if_the_shards_disagree(self):

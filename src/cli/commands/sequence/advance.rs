@@ -1,5 +1,5 @@
-//! `highwater sequence advance`: raises a high-water mark. An advance cannot be undone, so a user
-//! at a terminal must confirm one that uses up most of the sequence.
+//! `highwater sequence advance`: raises a high-water mark. An advance cannot be undone, so the user
+//! must confirm one that uses up most of the sequence.
 
 use highwater_client::Consistency;
 use highwater_common::wire::SequenceBody;
@@ -8,7 +8,6 @@ use super::Change;
 use super::tables::describe_advance;
 use crate::cli::args::{block_on, parse_absolute};
 use crate::cli::confirmation;
-use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
@@ -26,7 +25,7 @@ pub(super) struct Args {
 
 pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
     let change = &args.change;
-    if !args.yes && change.can_confirm() {
+    if !args.yes && !change.dry_run {
         confirm(args, output)?;
     }
     let client = change.connect.client()?;
@@ -37,7 +36,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
     output.data(describe_advance(&advanced, change.run()), &advanced)
 }
 
-/// Fails if the advance would skip more than half of the remaining ids and the user declines.
+/// Fails if the advance would skip more than half of the remaining ids and is not confirmed.
 fn confirm(args: &Args, output: &Output) -> Result<(), CliError> {
     let Args { change, to, .. } = args;
     let name = &change.sequence;
@@ -49,10 +48,9 @@ fn confirm(args: &Args, output: &Output) -> Result<(), CliError> {
     let Some((skipped, remaining)) = counts.filter(|(skipped, all)| *all < 2 * *skipped) else {
         return Ok(());
     };
-    confirmation::ask(
+    confirmation::require(
         format_args!("advancing {name} to {to} uses up {skipped} of its {remaining} remaining ids"),
-        Diagnostic::new(format_args!("{name} was not advanced"))
-            .hint("reply y, or pass --yes to skip the confirmation"),
+        format_args!("{name} was not advanced"),
         output,
     )
 }

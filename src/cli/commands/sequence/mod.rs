@@ -82,8 +82,8 @@ ids. Clients keep the ids that they have already leased.
 
 With an increment above 1, the mark is rounded up to a value of the sequence.
 
-On a terminal, an advance that would use up more than half of the remaining ids
-asks for confirmation. If you decline, the exit code is 2.";
+An advance that would use up more than half of the remaining ids needs --yes, or
+your confirmation on a terminal. Otherwise it fails with exit code 2.";
 const RETIRE_EXAMPLES: &str = "\
 Examples:
   highwater sequence retire photos

@@ -8,7 +8,6 @@ use highwater_common::wire::{PurgeBody, PurgedBody};
 use super::DRY_RUN_NOTE;
 use crate::cli::args::{Connect, block_on};
 use crate::cli::confirmation;
-use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
 use crate::cli::output::Output;
 
@@ -52,16 +51,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
         return output.data(effect, &preview);
     }
     if !args.yes {
-        if !confirmation::has_terminal() {
-            return Err(CliError::Input {
-                code: "undecided",
-                diagnostic: Diagnostic::new(effect)
-                    .hint("pass --yes to confirm; it cannot be undone"),
-            });
-        }
-        let declined = Diagnostic::new("nothing was purged");
-        let declined = declined.hint("reply y, or pass --yes to skip the confirmation");
-        confirmation::ask(effect, declined, output)?;
+        confirmation::require(effect, "nothing was purged", output)?;
     }
     let mut purged = args.request(Run::Real)?;
     // An attempt whose response was lost may already have removed sequences.

@@ -143,7 +143,7 @@ func (d *driver) change(arguments ...string) ([]byte, error) {
 }
 
 func (d *driver) advance(r request) (reply, error) {
-	output, err := d.change("sequence", "advance", d.sequence.Name(), r.To.String(), "--json")
+	output, err := d.change("sequence", "advance", d.sequence.Name(), r.To.String(), "--yes", "--json")
 	if err != nil {
 		return reply{}, err
 	}
