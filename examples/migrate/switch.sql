@@ -38,19 +38,21 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
       'dblink_disconnect', 'dblink_error_message', 'dblink_get_connections', 'dblink_get_result', 'dblink_is_busy', 'dblink_send_query'))
 $$;
 
--- Returns the numeric columns that take their ids directly from a sequence.
+-- Returns the numeric columns that take their ids directly from a sequence. A migration outdates the catalog's
+-- statistics, so ROWS and OFFSET 0 keep this query and its callers from scanning the catalog for each sequence.
 CREATE OR REPLACE FUNCTION highwater.supplied_columns(source regclass)
 RETURNS TABLE (relation regclass, attname name, is_identity boolean)
-LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp SET standard_conforming_strings = on AS $$
+LANGUAGE sql STABLE ROWS 1 SET search_path = pg_catalog, pg_temp SET standard_conforming_strings = on AS $$
   SELECT attrelid::regclass, attname, attidentity <> ''
   FROM (
     SELECT refobjid, refobjsubid FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, source, 'i')
     UNION
-    SELECT adrelid, adnum FROM pg_depend JOIN pg_attrdef d ON d.oid = objid
-    WHERE (classid, refclassid, refobjid) = ('pg_attrdef'::regclass, 'pg_class'::regclass, source)
-      -- The CASE keeps pg_get_expr from locking other tables. Unlike format, it does not escape a backslash.
-      AND CASE WHEN d.oid = objid THEN
-        pg_get_expr(adbin, adrelid) = 'nextval(''' || replace(source::text, '''', '''''') || '''::regclass)' END
+    SELECT adrelid, adnum
+    FROM (SELECT classid, objid FROM pg_depend WHERE (refclassid, refobjid) = ('pg_class'::regclass, source) OFFSET 0) AS dependents,
+      -- This also keeps pg_get_expr from locking other tables.
+      LATERAL (SELECT * FROM pg_attrdef WHERE classid = 'pg_attrdef'::regclass AND oid = objid OFFSET 0) AS d
+    -- Unlike format, replace does not escape a backslash.
+    WHERE pg_get_expr(adbin, adrelid) = 'nextval(''' || replace(source::text, '''', '''''') || '''::regclass)'
   ) AS uses (relid, number)
   JOIN pg_attribute ON (attrelid, attnum) = (relid, number)
   JOIN pg_type t ON t.oid = atttypid AND typcategory = 'N'
