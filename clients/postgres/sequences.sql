@@ -39,6 +39,7 @@ EXCEPTION WHEN invalid_parameter_value THEN
 END $$;
 
 -- Returns the options that confine a sequence to a range. With the minimum, setval fails for an id of another shard.
+-- The caller then moves START to the middle of the range, in the same transaction.
 CREATE OR REPLACE FUNCTION highwater.range_options(first_id bigint, last_id bigint) RETURNS text
 RETURN format('MINVALUE %1$s MAXVALUE %2$s START %1$s NO CYCLE', first_id, last_id);
 

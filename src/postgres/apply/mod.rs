@@ -102,28 +102,35 @@ pub(crate) async fn run(
         conversion.resume().await?;
     }
 
-    let first_ids = Box::pin(convert_all(plan, &conversions, options, &report)).await?;
+    let applied = Box::pin(convert_all(plan, &conversions, options, &report)).await?;
     setup::lift_caps(plan, options).await?;
     bands::finish(plan, options).await?;
+    // This comes last, so that a blocked sequence does not keep another from getting a new range.
+    for conversion in &conversions {
+        let decision = applied.get(&conversion.sequence.group.name);
+        conversion
+            .update_starts(decision.unwrap_or_else(|| conversion.planned()))
+            .await?;
+    }
     for planned in &mut plan.preview.sequences {
-        if let Some(&first_id) = first_ids.get(&planned.sequence) {
-            planned.first_id = first_id.into();
+        if let Some(decision) = applied.get(&planned.sequence) {
+            planned.first_id = decision.limits.first_id.into();
         }
     }
     plan.preview.warnings.extend(warnings);
     Ok(())
 }
 
-/// Converts each sequence, and returns the first ids of those that it has changed.
+/// Converts each sequence, and returns the decisions for those that it has changed.
 async fn convert_all(
     plan: &Plan<'_>,
     conversions: &[Conversion<'_>],
     options: &Options,
     report: &impl Fn(Progress<'_>),
-) -> Result<BTreeMap<SequenceName, u64>, Error> {
+) -> Result<BTreeMap<SequenceName, Decision>, Error> {
     let mut prepared = replace_stand_ins(plan, conversions).await?;
     let mut unproven: Vec<_> = plan.shards.iter().collect();
-    let mut first_ids = BTreeMap::new();
+    let mut applied = BTreeMap::new();
     for conversion in conversions {
         let PlannedSequence { group, .. } = conversion.sequence;
         let name = &group.name;
@@ -131,13 +138,12 @@ async fn convert_all(
             conversion.refresh().await?;
             continue;
         }
-        let number = first_ids.len() + 1;
+        let number = applied.len() + 1;
         report(Progress::Sequence { name, number });
         let decision = match prepared.remove(name) {
             Some(decision) => decision,
             None => conversion.prepare().await?,
         };
-        first_ids.insert(name.clone(), decision.limits.first_id);
 
         // All buffers need the same privileges, so a shard's first one proves them for the others.
         let is_buffered = matches!(
@@ -153,8 +159,9 @@ async fn convert_all(
         if decision.is_native() || options.last_step == LastStep::Switch {
             conversion.switch_all(&decision).await?;
         }
+        applied.insert(name.clone(), decision);
     }
-    Ok(first_ids)
+    Ok(applied)
 }
 
 /// Runs each switch of a shard without a commit, and returns all failures.

@@ -17,7 +17,7 @@ use crate::import::existing::value;
 use crate::postgres::apply::journal::Journal;
 use crate::postgres::decide::decision::Decision;
 use crate::postgres::decide::group::{Local, Part};
-use crate::postgres::decide::ranges::{self, Ranges};
+use crate::postgres::decide::ranges::{self, KeptRange, Ranges};
 use crate::postgres::decide::restoration::Restoration;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::Options;
@@ -29,6 +29,38 @@ use crate::postgres::state::record::{Amendment, LocalRecord, NativeRange, Sequen
 
 /// The number of times that other grants may take most of a range before the command gets it.
 const ADVANCE_ATTEMPTS: usize = 5;
+
+/// Corrects the `START` of each sequence of a part that keeps its range.
+pub(super) async fn update_starts(
+    shard: &Shard,
+    part: &Part<'_>,
+    ranges: &Ranges,
+    options: &Options,
+) -> Result<(), Error> {
+    for local in &part.locals {
+        let Some(KeptRange { range, .. }) = ranges.kept.get(&part.id_of(local)) else {
+            continue;
+        };
+        // The statement would wait for every transaction that has called the sequence.
+        if u64::try_from(local.sequence.start) == Ok(range.start()) {
+            continue;
+        }
+        let ddl = Ddl {
+            subject: &local.sequence.relation,
+            keys: &[],
+            statement: start_statement(local.sequence, range),
+            end: End::Commit,
+        };
+        ddl.run(shard, options.lock_timeout).await?;
+    }
+    Ok(())
+}
+
+/// Returns the statement that sets the `START` of a native sequence, and keeps its position.
+fn start_statement(sequence: &LocalSequence, range: &NativeRange) -> String {
+    let relation = &sequence.relation;
+    format!("ALTER SEQUENCE {relation} START {}", range.start())
+}
 
 /// The change of one shard's keys to native sequences.
 #[derive(Debug)]
@@ -75,6 +107,7 @@ impl Assignment<'_> {
             range.first,
             range.last
         );
+        let start = start_statement(sequence, &range);
         let mut former_ranges = Vec::from_iter(local.range.map(NativeRange::bounds));
         // After an interruption, the next run must still renew the ranges that have these ids.
         former_ranges.extend(self.ranges.unconfined.get(&self.part.id_of(local)));
@@ -87,7 +120,7 @@ impl Assignment<'_> {
         let ddl = Ddl {
             subject: &sequence.relation,
             keys: &[],
-            statement: format!("{call}; {store}"),
+            statement: format!("{call}; {start}; {store}"),
             end: self.end,
         };
         ddl.run(self.shard, self.options.lock_timeout).await
@@ -118,6 +151,7 @@ impl Assignment<'_> {
             range.first,
             range.last
         );
+        let start = start_statement(&sequence, &range);
         let mut local = LocalRecord::new(sequence, keys, None, Some(range));
         let store = journal.amend(Amendment {
             local: local.clone(),
@@ -128,7 +162,7 @@ impl Assignment<'_> {
         let ddl = Ddl {
             subject: keys.first().map_or("a table", |key| &key.relation),
             keys,
-            statement: format!("{call}; {store}"),
+            statement: format!("{call}; {start}; {store}"),
             end: self.end,
         };
         ddl.run(self.shard, self.options.lock_timeout).await?;

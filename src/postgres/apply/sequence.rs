@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
 use crate::postgres::apply::journal::Journal;
-use crate::postgres::apply::native::Assignment;
+use crate::postgres::apply::native::{self, Assignment};
 use crate::postgres::decide::decision::{Change, Decision, PlannedSequence, granted_id};
 use crate::postgres::decide::group::Part;
 use crate::postgres::error::{Error, Finding};
@@ -331,6 +331,18 @@ impl<'a> Conversion<'a> {
         each(records, async |(shard, mut record)| {
             record.mark = record.mark.max(mark);
             shard.execute(&record.statement(), End::Commit).await
+        })
+        .await?;
+        Ok(())
+    }
+
+    /// Corrects the `START` of the native sequences that keep their ranges, on all shards.
+    pub(super) async fn update_starts(&self, decision: &Decision) -> Result<(), Error> {
+        let Some(ranges) = decision.ranges() else {
+            return Ok(());
+        };
+        each(self.parts(), async |(shard, part)| {
+            native::update_starts(shard, part, ranges, self.options).await
         })
         .await?;
         Ok(())

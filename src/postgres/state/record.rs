@@ -227,6 +227,13 @@ impl NativeRange {
         [self.first, self.last]
     }
 
+    /// Returns the `START` of its sequence, which is its middle value. A schema-only copy and
+    /// `RESTART IDENTITY` continue there, far above the ids that the shard uses first.
+    pub(crate) fn start(&self) -> u64 {
+        let steps = (self.last.saturating_sub(self.first)).checked_div(self.increment);
+        self.first + steps.unwrap_or(0) / 2 * self.increment
+    }
+
     /// Returns whether this very sequence has received the range. Any other one may have been rewound,
     /// or may have an original that still uses the range.
     pub(crate) fn belongs_to(

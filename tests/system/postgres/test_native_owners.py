@@ -225,7 +225,9 @@ class Events(Event):
 
         self.assert_only_renewal_helps(self.server, "data-only")
 
-    def test_restart_identity(self):
+    def test_second_restart_identity(self):
+        self.original.run("TRUNCATE photos RESTART IDENTITY")
+        self.ids += self.insert_on(self.server)
         self.original.run("TRUNCATE photos RESTART IDENTITY")
 
         self.assert_only_renewal_helps(self.server, "RESTART IDENTITY")

@@ -589,6 +589,23 @@ class RecordedShards(ReleasedShards):
                 for shard in shards:
                     self.assert_native_keys_continue(shard)
 
+    def test_upgrade_during_inserts_makes_native_ranges_start_in_their_middle(self):
+        shards = self.restore_native_shards()
+        bounds = [self.bounds(shard) for shard in shards]
+        seen = []
+
+        with Load([shard.address() for shard in shards], seen, sizes=(1, 30), table="items") as load:
+            load.wait_for_ids(1)
+            self.convert(*shards)
+            load.wait_for_ids(100)
+
+        self.assert_distinct(seen)
+        for shard, ranges in zip(shards, bounds):
+            for sequence, increment in NATIVE_KEYS.values():
+                shard.run(f"ALTER SEQUENCE {sequence} RESTART", "postgres")
+                (id,) = shard.run(f"SELECT nextval('{sequence}')", "postgres")
+                self.assertAlmostEqual(id, sum(ranges[sequence]) // 2, delta=increment)
+
     def test_upgrade_and_renewal_of_native_shards_during_inserts_fail_none_and_repeat_no_id(self):
         shards = self.restore_native_shards()
         # Both shards have stored the same ids before their conversion.
