@@ -137,6 +137,14 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Returns the names of the keys that a sequence supplies. A partition belongs to the key of its table.
+CREATE OR REPLACE FUNCTION highwater.key_names(source regclass) RETURNS text
+LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN (SELECT string_agg(DISTINCT format('%s.%I', coalesce(pg_partition_root(relation), relation), attname), ' and ')
+        FROM highwater.supplied_columns(source));
+END $$;
+
 CREATE OR REPLACE FUNCTION highwater.check_defaults() RETURNS event_trigger
 LANGUAGE plpgsql SECURITY DEFINER
 SET search_path FROM CURRENT SET standard_conforming_strings = on SET quote_all_identifiers = off SET jit = off AS $$
@@ -168,8 +176,8 @@ BEGIN
         RAISE WARNING '%.% counts locally%', key ->> 'relation', quote_ident(key ->> 'column'),
             CASE WHEN highwater.gets_band((key ->> 'relation_oid')::oid, (key ->> 'sequence_oid')::oid)
                 THEN ' until it is converted' ELSE ', so shards will repeat its ids' END
-            USING HINT = format('Run highwater postgres convert on all shards. To keep it local, run COMMENT ON SEQUENCE %s IS %L;',
-                key ->> 'sequence', 'highwater: local');
+            USING HINT = format('Run highwater postgres convert on all shards. To keep %s local, run COMMENT ON SEQUENCE %s IS %L;',
+                highwater.key_names((key ->> 'sequence_oid')::oid), key ->> 'sequence', 'highwater: local');
     END LOOP;
 END $$;
 

@@ -10,6 +10,7 @@ use serde::Serialize;
 use tokio_postgres::error::SqlState;
 
 use crate::postgres::decide::Wanted;
+use crate::postgres::decide::bands::{Bands, ConvertedKeys};
 use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::decide::group::Scope;
 use crate::postgres::decide::rules::{CONVERT_HINT, SKIP_TABLE_HINT};
@@ -83,6 +84,7 @@ pub(crate) async fn run(
     };
     let comparison = Comparison::new(shards, surveys, client, &wanted, &scopes).await?;
     let selection = &wanted.selection;
+    let band_warnings = missing_bands(surveys, &comparison);
     let cluster = comparison.cluster;
 
     let mut problems = [
@@ -98,6 +100,7 @@ pub(crate) async fn run(
     let unchecked = keys.filter(|key| selection.includes(key) && is_unchecked(key));
     warnings.extend(keys_without_default(unchecked.clone()));
     warnings.extend(split_tables(surveys, selection));
+    warnings.extend(band_warnings);
     warnings.extend(comparison.peers.unrecorded(surveys));
     warnings.extend(comparison.sequences.iter().filter_map(mixed_settings));
     warnings.extend(comparison.sequences.iter().filter_map(unrecorded_range));
@@ -131,6 +134,20 @@ pub(crate) async fn run(
         warnings: Finding::merge(warnings),
         unchecked_keys: unchecked.map(ToString::to_string).collect(),
     })
+}
+
+/// Returns a warning for each shard that leases its ids, but has no band for its new tables.
+fn missing_bands(surveys: &[Survey], comparison: &Comparison<'_>) -> Vec<Finding> {
+    let Comparison {
+        sequences, peers, ..
+    } = comparison;
+    let bands = Bands::decide(surveys, sequences, peers, ConvertedKeys::SomeBuffered);
+    let leasing = surveys
+        .iter()
+        .filter(|it| !it.shard.setup.has_stand_in && it.linked_keys().next().is_some());
+    leasing
+        .filter_map(|it| bands.absence_warning(&it.shard))
+        .collect()
 }
 
 /// Returns whether a key takes its ids from no sequence and from no other table.
@@ -186,7 +203,7 @@ fn shard_warnings(survey: &Survey, selection: &Selection) -> Vec<Finding> {
     if !setup.has_guard {
         let hint = "run `highwater postgres convert` as a role that may create event triggers";
         warnings.push(Finding::new(
-            "no guard keeps a migration from removing a default",
+            "no guard keeps a migration from removing a default, or gives a new table a band",
             hint,
         ));
     }

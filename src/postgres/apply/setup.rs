@@ -93,7 +93,7 @@ async fn set_up(
         .await?;
     if created != [true] {
         let what = "this role may not create an event trigger, so no guard keeps a migration from \
-            removing a default";
+            removing a default, or gives a new table a band";
         let hint = "run `highwater postgres check` after each migration";
         warnings.push(Finding::new(what, hint).on(shard));
     }

@@ -11,21 +11,29 @@ use std::ops::Range;
 
 use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::decide::peers::Peers;
+use crate::postgres::decide::rules::CONVERT_HINT;
 use crate::postgres::error::Finding;
 use crate::postgres::state::database::{Database, ShardId};
+use crate::postgres::state::keys::{Key, LocalSequence};
 use crate::postgres::state::record::SharedSettings;
 use crate::postgres::state::survey::Survey;
 
 /// The ids that the bands divide. Lower ids are for the rows of a migration.
 const BAND_IDS: Range<u64> = 100_000..1_000_000;
 
+const ABSENCE: &str = "new tables get no band";
+const HINT: &str = "convert each new table before its next insert, or shards will repeat its ids; \
+    see docs/reference/shards.md#new-tables";
+
 /// The bands that the listed shards should have.
 #[derive(Debug, Default)]
 pub(crate) struct Bands {
     /// The shards that must have no band, each with the reason.
-    pub(crate) removed: BTreeMap<ShardId, &'static str>,
-    /// The start of each new band. Any other shard keeps its band, or the lack of one.
+    pub(crate) removed: BTreeMap<ShardId, String>,
+    /// The start of each new band. Any other shard keeps its band.
     pub(crate) assigned: BTreeMap<ShardId, u64>,
+    /// Whether there are several shards, and some of their keys are not native.
+    are_expected: bool,
 }
 
 /// The setting of the shards' converted keys after a run.
@@ -42,79 +50,121 @@ impl Bands {
         peers: &Peers,
         converted: ConvertedKeys,
     ) -> Self {
-        let leaves_local_key = leaves_local_key(surveys, sequences);
-        if converted == ConvertedKeys::AllNative && !leaves_local_key {
-            return Self::off(surveys, "all keys are native");
+        let omitted_key = omitted_key(surveys, sequences);
+        let has_unlisted_shard = peers.missing().next().is_some();
+        let is_alone = surveys.len() == 1 && !has_unlisted_shard;
+        let are_expected = converted == ConvertedKeys::SomeBuffered && !is_alone;
+        let none = Self {
+            are_expected,
+            ..Self::default()
+        };
+        if converted == ConvertedKeys::AllNative && omitted_key.is_none() {
+            return none.off(surveys, "all keys are native");
         }
-        // The run may omit a sequence, or its table may be dropped.
-        let records = surveys.iter().flat_map(|it| it.records.sequences.values());
-        let mut recorded = records.filter_map(|record| record.settings);
-        if sequences.iter().any(has_small_margin)
-            || recorded.any(|settings| is_small_margin(settings, None))
-        {
-            let reason = "the margin of a shared sequence ends below 1000000, so that sequence grants the ids of the bands";
-            return Self::off(surveys, reason);
+        if let Some(name) = sequence_with_small_margin(surveys, sequences) {
+            let reason = format!(
+                "the margin of {name} ends below 1000000, so that sequence grants the ids of the bands"
+            );
+            return none.off(surveys, &reason);
         }
         // A shard that is not listed keeps its band, which a new division could give to another.
-        if peers.missing().next().is_some() {
-            return Self::kept(surveys);
+        if has_unlisted_shard {
+            return none.kept(surveys, "a recorded shard is not listed");
         }
         // If the database joins other shards, any band could be theirs.
-        if surveys.len() == 1 {
-            return Self::off(surveys, "it has no other shard");
+        if is_alone {
+            return none.off(surveys, "it has no other shard");
         }
         // That key may count in its band, which a new division could give to another shard. Without
         // bands so far, the operator chooses the tables to convert, and the others keep their small ids.
-        if leaves_local_key {
-            return Self::kept(surveys);
+        if let Some(key) = omitted_key {
+            let reason = format!("{key} is neither converted nor marked as local");
+            return none.kept(surveys, &reason);
         }
         let shards = surveys.iter().map(|survey| &survey.shard);
         Self {
             assigned: divide(shards.map(|it| (peers.id_of(it), it.id)).collect()),
-            ..Self::default()
+            ..none
         }
     }
 
-    fn off(surveys: &[Survey], reason: &'static str) -> Self {
+    fn off(self, surveys: &[Survey], reason: &str) -> Self {
+        let shards = surveys.iter().map(|it| (it.shard.id, reason.to_owned()));
         Self {
-            removed: surveys.iter().map(|it| (it.shard.id, reason)).collect(),
-            ..Self::default()
+            removed: shards.collect(),
+            ..self
         }
     }
 
-    /// Keeps each band on one shard. A copy has the band of its original, so the originals choose first.
-    fn kept(surveys: &[Survey]) -> Self {
-        let reason = "another shard has the same band, and only a run on all shards and tables divides the bands again";
+    /// Keeps each band on one shard, and assigns none for this reason. A copy has the band of its
+    /// original, so the originals choose first.
+    fn kept(mut self, surveys: &[Survey], reason: &str) -> Self {
         let (originals, copies): (Vec<_>, Vec<_>) = surveys.iter().partition(|it| it.is_original);
         let mut taken = BTreeSet::new();
-        let shards = originals.into_iter().chain(copies).map(|it| &it.shard);
-        let repeating = shards.filter(|it| it.setup.band.is_some_and(|band| !taken.insert(band)));
-        Self {
-            removed: repeating.map(|it| (it.id, reason)).collect(),
-            ..Self::default()
+        for Survey { shard, .. } in originals.into_iter().chain(copies) {
+            let reason = match shard.setup.band {
+                None => reason,
+                Some(band) if taken.insert(band) => continue,
+                Some(_) => {
+                    "another shard has the same band, and only a run on all shards and tables divides the bands again"
+                }
+            };
+            self.removed.insert(shard.id, reason.to_owned());
         }
+        self
     }
 
-    /// Returns a warning if this shard loses its band.
+    /// Returns a warning if this shard loses its band, or still lacks one after the run.
     pub(crate) fn warning(&self, shard: &Database) -> Option<Finding> {
-        let reason = shard.setup.band.and(self.removed.get(&shard.id))?;
+        let reason = self.removed.get(&shard.id)?;
+        if shard.setup.band.is_none() {
+            return self.absence_warning(shard);
+        }
         let what = format!("this run removes the shard's band, because {reason}");
-        let hint = "convert each new table before its next insert, or shards will repeat its ids; \
-            see docs/reference/shards.md#new-tables";
-        Some(Finding::new(what, hint).on(shard))
+        Some(Finding::new(what, HINT).on(shard))
+    }
+
+    /// Returns a warning if this shard has no band, although its keys have buffers.
+    pub(crate) fn absence_warning(&self, shard: &Database) -> Option<Finding> {
+        if !self.are_expected || shard.setup.band.is_some() {
+            return None;
+        }
+        let finding = match self.removed.get(&shard.id) {
+            Some(reason) => Finding::new(format!("{ABSENCE}, because {reason}"), HINT),
+            None => Finding::new(
+                format!("{ABSENCE}, because `convert` has not assigned one yet"),
+                CONVERT_HINT,
+            ),
+        };
+        Some(finding.on(shard))
     }
 }
 
-/// Returns whether the run omits a key that it could convert.
-fn leaves_local_key(surveys: &[Survey], sequences: &[PlannedSequence<'_>]) -> bool {
+/// Returns a key that the run omits, although it could convert that key.
+fn omitted_key<'a>(surveys: &'a [Survey], sequences: &[PlannedSequence<'_>]) -> Option<&'a Key> {
     let locals = sequences.iter().flat_map(|it| it.group.locals());
     let selected: BTreeSet<_> = locals.map(|(part, local)| part.id_of(local)).collect();
-    surveys.iter().any(|survey| {
-        let mut oids = survey.counters().into_keys().map(|sequence| sequence.oid);
-        oids.any(|oid| {
-            !survey.ranges.contains_key(&oid) && !selected.contains(&(survey.shard.id, oid))
-        })
+    surveys.iter().find_map(|survey| {
+        let mut counters = survey.counters().into_iter();
+        let (_, keys) = counters.find(|(LocalSequence { oid, .. }, _)| {
+            !survey.ranges.contains_key(oid) && !selected.contains(&(survey.shard.id, *oid))
+        })?;
+        keys.first().copied()
     })
+}
+
+/// Returns the name of a shared sequence that grants ids of the bands.
+fn sequence_with_small_margin<'a>(
+    surveys: &'a [Survey],
+    sequences: &'a [PlannedSequence<'_>],
+) -> Option<&'a str> {
+    if let Some(sequence) = sequences.iter().find(|it| has_small_margin(it)) {
+        return Some(sequence.group.name.as_str());
+    }
+    // The run may omit a sequence, or its table may be dropped.
+    let mut records = surveys.iter().flat_map(|it| it.records.sequences.values());
+    let record = records.find(|it| it.settings.is_some_and(|it| is_small_margin(it, None)))?;
+    Some(&record.name)
 }
 
 fn has_small_margin(PlannedSequence { group, decision }: &PlannedSequence<'_>) -> bool {

@@ -49,6 +49,8 @@ pub(crate) struct Decision {
     pub(crate) lost_grants: Option<Finding>,
     /// Whether a buffer has an unused id that a shard stores or holds too.
     pub(crate) has_repeating_buffer: bool,
+    /// Whether shards that no listed one has recorded may hold ids of the sequence.
+    pub(crate) has_unknown_shards: bool,
     pub(crate) supply: Supply,
     pub(crate) warnings: Vec<Finding>,
 }
@@ -223,9 +225,26 @@ impl Group<'_> {
                 .repeating
                 .iter()
                 .any(|it| matches!(it, Holder::Buffer(_))),
+            has_unknown_shards: found.is_some_and(|it| self.has_unknown_shards(it, wanted)),
             supply,
             warnings,
         })
+    }
+
+    /// Returns whether the keys join a sequence from which only unlisted shards have taken ids.
+    fn has_unknown_shards(&self, found: &SequenceBody, wanted: &Wanted) -> bool {
+        // The records of that shard name the others. A stand-in has never leased.
+        if (self.parts.iter()).any(|it| it.knows_sequence() && !it.uses_stand_in()) {
+            return false;
+        }
+        let settings = settings_of(found);
+        let has_leases = found.index.is_some();
+        // `convert` starts a sequence above a margin, so an import has set this mark.
+        if settings.start <= settings.increment && !has_leases {
+            return false;
+        }
+        // The leases of an operator's own sequence are those of workers, unless the operator passes `--join`.
+        max_lease::is_from_convert(&settings, granted_id(found), self) || wanted.joins && has_leases
     }
 
     /// Fails if these keys would harm the other users of a sequence, who may be another application.

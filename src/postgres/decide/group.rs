@@ -65,16 +65,6 @@ pub(crate) struct Local<'a> {
 }
 
 impl Local<'_> {
-    /// Returns the advice for keeping this sequence, which names every key that it affects.
-    pub(crate) fn mark_hint(&self) -> String {
-        let keys: BTreeSet<_> = self.keys.iter().map(ToString::to_string).collect();
-        let keys = Vec::from_iter(keys).join(" and ");
-        format!(
-            "to keep {keys} local, run {}",
-            self.sequence.mark_statement()
-        )
-    }
-
     /// Returns the keys whose defaults call the sequence.
     pub(crate) fn keys_with_default(&self) -> impl Iterator<Item = KeyPath> {
         let keys = self.keys.iter().filter(|key| key.binding != Binding::Name);

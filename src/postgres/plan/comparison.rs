@@ -74,7 +74,7 @@ impl<'a> Comparison<'a> {
             obstacles: rules::disagreements(surveys, &wanted.selection),
             local_keys: Vec::new(),
             undecided: Vec::new(),
-            warnings: peers.unknown().collect(),
+            warnings: Vec::new(),
             needs_margin: false,
             peers,
             cluster: client.cluster_id().await?,
@@ -91,6 +91,10 @@ impl<'a> Comparison<'a> {
         comparison
             .compare_sequences(groups, shards, client, wanted)
             .await?;
+        // For a late shard, `--forget` also names shards that it could not have recorded.
+        if !(comparison.sequences.iter()).any(|it| it.decision.has_unknown_shards) {
+            comparison.warnings.extend(comparison.peers.unknown());
+        }
         Ok(comparison)
     }
 
@@ -172,7 +176,7 @@ impl<'a> Comparison<'a> {
             }
             Source::Unsupported(sequence) => {
                 let what = format!("{key} counts locally");
-                (sequence, Finding::new(what, sequence.mark_hint()))
+                (sequence, Finding::new(what, survey.mark_hint(sequence)))
             }
             Source::Named(sequence) => {
                 let relation = &sequence.relation;
@@ -183,7 +187,7 @@ impl<'a> Comparison<'a> {
                     "if nothing calls it, drop it; if its values are keys, run `highwater postgres convert \
                      --native` with --table {}; {}",
                     sequence.argument(),
-                    sequence.mark_hint()
+                    survey.mark_hint(sequence)
                 );
                 let finding = Finding::new(what, hint).caused_by("named sequence", relation);
                 (sequence, finding)
@@ -198,7 +202,7 @@ impl<'a> Comparison<'a> {
                     let finding = Finding::new(what, hint).risking(Risk::RepeatedIds);
                     return self.local_keys.push(finding.on(shard));
                 }
-                let hint = format!("{hint}, or mark it as in docs/reference/shards.md#keys");
+                let hint = format!("{hint}; {}", survey.mark_hint(sequence));
                 (sequence, Finding::new(what, hint))
             }
             // The comparison of its shared sequence covers a key with one. No local sequence supplies the others.
@@ -363,7 +367,7 @@ impl PlannedSequence<'_> {
                 );
                 continue;
             }
-            let hint = format!("{CONVERT_HINT}; {}", local.sequence.mark_hint());
+            let hint = format!("{CONVERT_HINT}; {}", part.survey.mark_hint(local.sequence));
             let is_capped = part.survey.records.before_cap(local.sequence).is_some();
             let room = self
                 .decision

@@ -2,6 +2,7 @@
 
 pub(crate) mod comparison;
 mod coverage;
+mod late_shards;
 mod overlaps;
 pub(crate) mod preview;
 
@@ -14,7 +15,7 @@ use serde::Deserialize;
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::bands::{Bands, ConvertedKeys};
 use crate::postgres::decide::decision::{Change, PlannedSequence};
-use crate::postgres::decide::group::{Local, Scope};
+use crate::postgres::decide::group::Scope;
 use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::comparison::Comparison;
@@ -25,6 +26,7 @@ use crate::postgres::shard::link::{self, Listener};
 use crate::postgres::shard::{Shard, each};
 use crate::postgres::sql;
 use crate::postgres::state::buffer::Mode;
+use crate::postgres::state::keys::LocalSequence;
 use crate::postgres::state::survey::Survey;
 
 /// The options of `convert`.
@@ -83,8 +85,9 @@ impl<'a> Plan<'a> {
         let gaps = Gaps::new(&comparison, surveys, &options.wanted);
         obstacles.extend(gaps.obstacles);
         preview.warnings.extend(gaps.warnings);
-        let inspected = each(shards, async |shard| {
-            inspect(shard, &comparison.sequences, options).await
+        obstacles.extend(late_shards::obstacles(shards, &comparison, &options.wanted).await?);
+        let inspected = each(shards.iter().zip(surveys), async |(shard, survey)| {
+            inspect(shard, survey, &comparison.sequences, options).await
         });
         for found in inspected.await? {
             obstacles.extend(found.problems);
@@ -122,7 +125,7 @@ impl<'a> Plan<'a> {
         let missing_link = new_server.clone().err();
         obstacles.extend(missing_link.map(|problem| offer_native(problem, surveys, options)));
         Error::unless_empty(obstacles)?;
-        let overlaps = overlaps::warnings(shards, sequences).await?;
+        let overlaps = overlaps::warnings(shards, sequences, &options.wanted).await?;
         preview.warnings.extend(overlaps);
         let mut linked = surveys.iter().flat_map(Survey::linked_keys);
         let converted = if is_native && linked.all(|(key, _)| selection.includes(key)) {
@@ -132,8 +135,8 @@ impl<'a> Plan<'a> {
         };
         let bands = Bands::decide(surveys, sequences, &comparison.peers, converted);
         tracing::debug!(?bands, "decided the bands for new keys");
-        let removals = surveys.iter().filter_map(|it| bands.warning(&it.shard));
-        preview.warnings.extend(removals);
+        let warnings = surveys.iter().filter_map(|it| bands.warning(&it.shard));
+        preview.warnings.extend(warnings);
         preview.warnings = Finding::merge(preview.warnings);
         Ok(Self {
             shards,
@@ -189,6 +192,7 @@ fn is_native(surveys: &[Survey], sequences: &[PlannedSequence<'_>], wanted: &Wan
 /// Returns the findings about the switches on one shard.
 async fn inspect(
     shard: &Shard,
+    survey: &Survey,
     sequences: &[PlannedSequence<'_>],
     options: &Options,
 ) -> Result<constraints::Rejections, Error> {
@@ -203,7 +207,7 @@ async fn inspect(
         let mut first_id = limits.first_id;
         let mut last_id = None;
         match decision.ranges() {
-            None => switched.extend(&part.locals),
+            None => switched.extend(part.locals.iter().map(|it| it.sequence)),
             Some(ranges) => {
                 let Some(&[first, last]) = ranges.expected.get(&shard.id) else {
                     continue;
@@ -227,7 +231,7 @@ async fn inspect(
         found.problems.extend(rejections.problems);
         found.warnings.extend(rejections.warnings);
     }
-    let uses = sequence_uses(shard, &switched).await?;
+    let uses = sequence_uses(shard, survey, &switched).await?;
     match options.last_step {
         LastStep::Cap => found.warnings.extend(uses),
         LastStep::Switch => found.problems.extend(uses),
@@ -276,20 +280,24 @@ fn offer_native(mut problem: Finding, surveys: &[Survey], options: &Options) -> 
 }
 
 /// Returns a finding for each object of a shard that would fail without one of these sequences.
-async fn sequence_uses(shard: &Shard, switched: &[&Local<'_>]) -> Result<Vec<Finding>, Error> {
+async fn sequence_uses(
+    shard: &Shard,
+    survey: &Survey,
+    switched: &[&LocalSequence],
+) -> Result<Vec<Finding>, Error> {
     #[derive(Deserialize)]
     struct Use {
         sequence: String,
         object: String,
     }
-    let own = switched.iter().map(|it| (&it.sequence.relation, it));
+    let own = switched.iter().map(|it| (&it.relation, it));
     let own: BTreeMap<_, _> = own.collect();
     if own.is_empty() {
         return Ok(Vec::new());
     }
     let query = sql::SEQUENCE_USES.replace("$1::", &format!("{}::", sql::array(own.keys())));
     let finding = |Use { sequence, object }| {
-        let mark = own.get(&sequence)?.mark_hint();
+        let mark = survey.mark_hint(own.get(&sequence)?);
         let what = format!("{object} uses the sequence {sequence}, which the switch drops");
         let hint = format!(
             "add --native, or see docs/reference/shards.md#code-that-names-a-sequence; {mark}"

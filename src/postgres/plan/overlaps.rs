@@ -1,40 +1,65 @@
 //! Reports each new key whose shards have stored the same ids. A conversion changes no row, so only
 //! the operator can resolve that.
 
+use std::collections::BTreeMap;
+
+use crate::postgres::decide::Wanted;
 use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::decide::group::{Group, Part};
 use crate::postgres::decide::overlap::{self, Overlap, SAMPLED_IDS, Sample};
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::{Shard, each, parts_of};
+use crate::postgres::shard::{Shard, each};
 use crate::postgres::sql::identifier;
+use crate::postgres::state::database::ShardId;
 use crate::postgres::state::keys::Key;
 
 const HINT: &str = "the command changes no stored id; unless these rows are the same on all \
     shards or never move, see docs/operate/shards.md#keys-that-already-collide";
 
-/// Returns a warning for each sequence with a new key whose stored ids overlap.
+/// The keys of one table, by their shards. Each schema of a shard can have that table.
+type Table<'a> = BTreeMap<ShardId, Vec<StoredKey<'a>>>;
+
+/// Returns a warning for each table with a new key whose stored ids overlap.
 pub(super) async fn warnings(
     shards: &[Shard],
     sequences: &[PlannedSequence<'_>],
+    wanted: &Wanted,
 ) -> Result<Vec<Finding>, Error> {
     let mut warnings = Vec::new();
     for PlannedSequence { group, .. } in sequences {
-        warnings.extend(warning(shards, group).await?);
+        for table in tables(group, wanted) {
+            warnings.extend(warning(shards, &table).await?);
+        }
     }
     Ok(warnings)
 }
 
-async fn warning(shards: &[Shard], group: &Group<'_>) -> Result<Option<Finding>, Error> {
-    let keys = Vec::from_iter(group.parts.iter().flat_map(stored_keys));
+/// Returns the tables of a group. Different tables can share a sequence, as after a rename.
+fn tables<'a>(group: &Group<'a>, wanted: &Wanted) -> Vec<Table<'a>> {
+    let mut tables: BTreeMap<_, Table<'a>> = BTreeMap::new();
+    for part in &group.parts {
+        for stored in stored_keys(part) {
+            let Key { table, column, .. } = stored.key;
+            // With `--sequence`, each shard may have another name for the same table.
+            let name = wanted.sequence.is_none().then_some((table, column));
+            let keys = tables.entry(name).or_default().entry(part.shard().id);
+            keys.or_default().push(stored);
+        }
+    }
+    tables.into_values().collect()
+}
+
+async fn warning(shards: &[Shard], table: &Table<'_>) -> Result<Option<Finding>, Error> {
+    let keys = Vec::from_iter(table.values().flatten());
     let Some(StoredKey { key, .. }) = keys.iter().find(|it| it.is_new) else {
         return Ok(None);
     };
     if keys.len() == 1 {
         return Ok(None);
     }
-    let samples = each(parts_of(group, shards), async |(shard, part)| {
+    let samples = each(shards, async |shard| {
         let mut samples = Vec::new();
-        for key in stored_keys(part) {
+        for key in table.get(&shard.id).into_iter().flatten() {
             samples.extend(shard.read::<Sample>(&key.sample_query()).await?);
         }
         Ok(samples)

@@ -160,7 +160,7 @@ impl PlannedSequence<'_> {
         {
             return None;
         }
-        let (_, Local { sequence, .. }) = group.locals().next()?;
+        let (part, Local { sequence, .. }) = group.locals().next()?;
         Some(Finding::new(
             format!(
                 "the sequence {} matches no key, and its values will jump to {} or more",
@@ -168,7 +168,7 @@ impl PlannedSequence<'_> {
             ),
             format!(
                 "that is right if its values are keys, but not if it numbers invoices or other documents; {}",
-                sequence.mark_hint()
+                part.survey.mark_hint(sequence)
             ),
         ))
     }
@@ -181,7 +181,7 @@ impl PlannedSequence<'_> {
             let start = decision.settings.start;
             warnings.push(Finding::new(
                 format!("a shard has local ids where {name} has granted ids, from {start} on"),
-                "list all shards, so that each discards its buffer, and then search for repeated \
+                "restart any workers that lease from that sequence, and then search for repeated \
                  ids; see docs/operate/shards.md#keys-that-already-collide",
             ));
         }

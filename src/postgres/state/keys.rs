@@ -122,18 +122,6 @@ impl LocalSequence {
     pub(crate) fn argument(&self) -> String {
         shell::quote(&self.relation)
     }
-
-    /// Returns the advice for a key that should keep this sequence.
-    pub(crate) fn mark_hint(&self) -> String {
-        format!("to keep it local, run {}", self.mark_statement())
-    }
-
-    pub(crate) fn mark_statement(&self) -> String {
-        format!(
-            "COMMENT ON SEQUENCE {} IS 'highwater: local';",
-            self.relation
-        )
-    }
 }
 
 impl Source {

@@ -24,6 +24,8 @@ pub(crate) struct Survey {
     pub(crate) is_original: bool,
     /// The shared sequence and the range of each native sequence, by its number.
     pub(crate) ranges: BTreeMap<u32, (String, NativeRange)>,
+    /// The names of the keys of each local sequence, by its number.
+    pub(crate) key_names: BTreeMap<u32, BTreeSet<String>>,
 }
 
 impl Survey {
@@ -33,6 +35,22 @@ impl Survey {
         self.find_ranges();
         self.find_lost_defaults(expected);
         self.is_original |= self.has_own_range();
+        for key in &self.keys {
+            if let Some(sequence) = key.source.any_sequence() {
+                let names = self.key_names.entry(sequence.oid).or_default();
+                names.insert(key.to_string());
+            }
+        }
+    }
+
+    /// Returns the advice for marking a sequence as local, which names every key that it leaves local.
+    pub(crate) fn mark_hint(&self, sequence: &LocalSequence) -> String {
+        let names = self.key_names.get(&sequence.oid).into_iter().flatten();
+        format!(
+            "to keep {} local, run COMMENT ON SEQUENCE {} IS 'highwater: local';",
+            Vec::from_iter(names.map(String::as_str)).join(" and "),
+            sequence.relation
+        )
     }
 
     /// Makes these sequences convertible, although code calls them by name.

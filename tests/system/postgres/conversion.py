@@ -54,7 +54,7 @@ class Database:
 
     def follow_hint(self, output):
         """Runs the SQL of the first hint that has some."""
-        self.run(re.search(r"hint: .*?run ([A-Z].*;)", output)[1], "postgres")
+        self.run(re.search(r"(?m)hint: .*?run ([A-Z].*?;)( [a-z]|$)", output)[1], "postgres")
 
     def is_untouched(self):
         return self.value("SELECT to_regnamespace('highwater') IS NULL")

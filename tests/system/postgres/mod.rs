@@ -82,6 +82,7 @@ postgres_tests! {
     #[ignore = "extends check_finds_each_problem: run scripts/test-release"]
     check_accounts_for_sequences_objects_and_shards: "test_check",
     convert_leaves_no_key_counting_locally: "test_coverage",
+    late_shard_needs_the_shards_that_may_hold_its_ids: "test_late_shards",
     many_schemas_share_a_record: "test_many_schemas",
     check_fails_or_damaged_shards_work: "test_damage.RandomDamage",
     #[ignore = "extends the random damage: run scripts/test-release"]
@@ -89,6 +90,7 @@ postgres_tests! {
     #[ignore = "tests false alarms: run scripts/test-release"]
     harmless_events_do_not_fail_check: "test_damage.HarmlessEvents",
     native_sequences_get_ranges: "test_native.Ranges",
+    native_range_starts_again_in_its_middle: "test_native.Starts",
     native_ranges_are_checked_and_renewed: "test_native.Defects",
     native_range_has_one_owner_through_copies_and_rewinds: "test_native_owners.Events",
     commands_claim_no_more_than_they_know: "test_native_owners.Claims",

@@ -7,7 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 from buffers import IdCase, Load, connect, insert
 from conversion import CHECK_FAILED, MARGIN, Conversion, Database
 from nodes import wait_until
+from pages import block, span
 from postgres import Postgres, programs, start_pgbouncer
+from psycopg import errors
+from shard_pages import GUIDE, RUNBOOKS
 from shards import value
 from tools import run
 
@@ -229,6 +232,15 @@ class Events(Shards):
         self.assert_distinct([id.result() for id in ids])
         self.assert_in_band(self.first, min(id.result() for id in ids))
 
+    def test_insert_that_fires_no_trigger_gets_no_band(self):
+        self.session().execute(NOTES)
+        admin = self.session(user="postgres")
+
+        for statement in "SET LOCAL session_replication_role = replica", "ALTER TABLE notes DISABLE TRIGGER ALL":
+            with self.subTest(statement), admin.transaction(force_rollback=True):
+                admin.execute(statement)
+                self.assertLess(value(admin, INSERT), FIRST_BAND)
+
     def test_role_needs_only_insert_and_moves_no_sequence_of_another_role(self):
         admin = self.session(user="postgres")
         admin.execute(f"CREATE ROLE writer LOGIN; GRANT ALL ON SCHEMA {self.schema} TO writer; CREATE SEQUENCE invoices")
@@ -347,7 +359,7 @@ class Commands(Shards):
         shards = self.convert_shards()
         self.migrate(shards, "CREATE TABLE photos_2 (id serial)")
 
-        self.assertIn("margin of a shared sequence ends below", *removals(self.convert(*shards, "--margin", 1_000)))
+        self.assertIn(f"margin of {self.table}_2_id_seq ends below", *removals(self.convert(*shards, "--margin", 1_000)))
         self.assertEqual(list(map(band, shards)), [None, None])
 
         self.assertEqual(removals(self.convert(*shards)), [])
@@ -388,6 +400,53 @@ class Commands(Shards):
         self.migrate(shards, "COMMENT ON TABLE notes IS 'highwater: local'")
         self.convert(*shards)
         self.assertCountEqual(map(band, shards), [FIRST_BAND, 550_000])
+
+    def test_convert_and_check_give_the_reason_for_missing_bands_once(self):
+        for more, options, reason in [
+            (NOTES, ["--skip", "notes"], "notes.id is neither converted nor marked as local"),
+            ("ALTER SEQUENCE photos_id_seq MAXVALUE 999999", [], "the margin of items\\d+_id_seq ends below"),
+        ]:
+            with self.subTest(reason):
+                self.setUp()
+                shards = [self.shard(more), self.shard(more)]
+
+                for output in self.cluster.convert(*shards, *options), self.check(*shards, *options):
+                    self.assertRegex(output, f"new tables get no band, because {reason}")
+                    self.assertEqual(output.count("no band"), 1)
+
+    def test_check_warns_about_missing_bands_until_convert_assigns_them(self):
+        shards = self.convert_shards("--skip", "notes", more=NOTES)
+        self.migrate(shards, "DROP TABLE notes")
+
+        self.assertIn("no band, because `convert` has not assigned one yet", self.check(*shards))
+
+        self.assertNotIn("band", self.cluster.convert(*shards) + self.check(*shards))
+
+    def test_runbook_repairs_a_lookup_table_that_another_session_has_seeded(self):
+        create = "CREATE TABLE statuses (id serial PRIMARY KEY, name text); CREATE TABLE invoices (status_id int REFERENCES statuses)"
+        seed = "INSERT INTO statuses (name) VALUES ('open'), ('paid'); INSERT INTO invoices SELECT max(id) FROM statuses"
+        refer = "ALTER TABLE photos ADD status_id int DEFAULT 1 REFERENCES statuses"
+        clean, retried = shards = self.convert_shards(more="INSERT INTO photos DEFAULT VALUES")
+        clean.run(f"{create}; {seed}")
+        retried.run(create)
+        retried.run(seed)
+        self.assertRaises(errors.ForeignKeyViolation, retried.run, refer)
+
+        self.migrate(shards, block(RUNBOOKS, "Repair a lookup table"))
+
+        self.migrate(shards, refer)
+        self.convert(*shards)
+        self.check(*shards)
+        for shard in shards:
+            self.assertEqual(shard.value("SELECT array_agg(name ORDER BY id) FROM statuses WHERE id < 3"), ["open", "paid"])
+            self.assertEqual([shard.value("TABLE invoices"), shard.insert("statuses")], [2, 3])
+
+    def test_mark_of_the_guide_gives_a_lookup_table_the_same_ids_in_any_session(self):
+        shards = self.convert_shards()
+
+        self.migrate(shards, f"CREATE TABLE statuses (id serial); {span(GUIDE, 'COMMENT ON TABLE')}")
+
+        self.assertEqual([shard.insert("statuses") for shard in shards], [1, 1])
 
     def test_dump_is_restored_in_place_once_a_new_table_is_dropped(self):
         first, second = shards = self.convert_shards()
@@ -474,6 +533,24 @@ class Preview(Shards):
 
         self.assertEqual(self.overlaps(*interleaved(2_000)), [])
         self.assertIn("may be repeated", *self.overlaps(*interleaved(3_000)))
+
+    def test_table_does_not_overlap_the_renamed_table_that_has_had_its_name(self):
+        shards = self.convert_shards(more="INSERT INTO photos VALUES (5)")
+        self.migrate(shards, "ALTER TABLE photos RENAME TO visits; CREATE TABLE photos (id bigserial)")
+
+        shards[0].run("INSERT INTO photos VALUES (5)")
+        self.assertEqual(self.overlaps(*shards), [])
+
+        shards[1].run("INSERT INTO photos VALUES (5)")
+        self.assertIn("the id 5 is repeated", *self.overlaps(*shards))
+
+    def test_table_is_compared_across_schemas_and_across_the_names_of_one_sequence(self):
+        shard = self.shard("""CREATE SCHEMA tenant; CREATE TABLE tenant.photos (id bigserial); CREATE TABLE photos_2 (id serial);
+            INSERT INTO photos VALUES (5), (6); INSERT INTO tenant.photos VALUES (6); INSERT INTO photos_2 VALUES (5)""")
+        both = "--table", self.table, "--table", f"{self.table}_2", "--sequence", self.table
+
+        self.assertIn("the id 6 is repeated", *self.overlaps(shard))
+        self.assertIn("the id 5 is repeated", *self.overlaps(shard, *both))
 
     def test_partition_does_not_overlap_its_own_table(self):
         shards = [self.shard(f"{BY_DAY}; {MONDAY}; INSERT INTO notes VALUES ({id})") for id in (1, 2)]

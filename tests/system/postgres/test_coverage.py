@@ -168,7 +168,7 @@ class LocalSequences(Shards):
                 shards = self.converted(migration)
 
                 obstacles = self.obstacles(*shards)
-                self.assertNotRegex(str(obstacles), "--skip|mark it|keep it local")
+                self.assertNotRegex(str(obstacles), r"--skip|keep \S+ local")
                 for shard in shards:
                     shard.run(repair) if repair else self.follow(obstacles[0], shard)
 
@@ -185,6 +185,17 @@ class LocalSequences(Shards):
 
         self.convert(*shards)
         self.assertEqual([shard.insert("photos_new") for shard in shards], [1, 1])
+
+    def test_each_hinted_mark_names_the_keys_that_it_leaves_local(self):
+        for options, default in [("", "'photos_ids'"), ("CYCLE", "'photos_ids'"), ("", "'photos_ids'::text")]:
+            with self.subTest(options=options, default=default):
+                tables = ";".join(f"CREATE TABLE photos_{name} (id bigint DEFAULT nextval({default}))" for name in "ab")
+                shards = self.converted(f"CREATE SEQUENCE photos_ids {options}; {tables}", "--native", count=1)
+
+                hints = [problem["hint"] for problem in self.problems(*shards)]
+
+                for hint in hints:
+                    self.assertIn(f"to keep {self.table}_a.id and {self.table}_b.id local, run COMMENT", hint)
 
     def test_first_conversion_needs_each_local_sequence_skipped_or_settled_by_the_hinted_statement(self):
         for schema in LOCAL_SEQUENCES:

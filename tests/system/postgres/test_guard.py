@@ -201,6 +201,12 @@ class Guard(Databases):
                 ((message, _),) = self.warnings(statement)
                 self.assertIn("albums.id counts locally", message)
 
+    def test_hint_of_the_warning_names_each_key_of_the_sequence(self):
+        *_, (_, hint) = self.warnings("""CREATE TABLE refunds (id serial, day integer) PARTITION BY LIST (day);
+            CREATE TABLE part PARTITION OF refunds DEFAULT; CREATE TABLE scratch (LIKE refunds INCLUDING ALL)""")
+
+        self.assertIn("To keep public.refunds.id and public.scratch.id local, run COMMENT", hint)
+
     def test_hint_of_the_warning_satisfies_check(self):
         create = 'CREATE TABLE "Job Queue" (id serial)'
         ((_, hint),) = self.warnings(create)
