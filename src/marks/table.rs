@@ -26,6 +26,7 @@ pub(super) fn read(text: &str, list: &mut List<'_>) {
         separators: SEPARATORS.to_vec(),
         layout: Layout::headerless(),
         rows: 0,
+        uncounted: None,
     };
     let mut records = Records::new(text);
     if let Err((line, problem)) = table.start(&mut records) {
@@ -50,6 +51,9 @@ struct Table<'a, 'b> {
     layout: Layout,
     /// The number of entries since the last header or row count.
     rows: usize,
+    /// The number of records that the next row count can include, or `None` between two tables.
+    /// Some clients repeat the header on each page, and count the rows of all pages.
+    uncounted: Option<usize>,
 }
 
 impl Table<'_, '_> {
@@ -151,6 +155,7 @@ impl Table<'_, '_> {
                 rule: Vec::new(),
             };
             self.rows = 0;
+            self.uncounted.get_or_insert(0);
             return Ok(true);
         }
         Ok(false)
@@ -214,25 +219,45 @@ impl Table<'_, '_> {
             return;
         }
         let Err(problem) = self.row(line, text) else {
-            return;
+            return self.count_record();
         };
         // A row can start with `#` or `--` if its first column is not the name.
         if lines::comment(text).is_some() && !self.has_name(text) {
+            // The user may have turned a row into a comment.
+            if self.could_be_entry(lines::comment(text).unwrap_or(text)) {
+                self.count_record();
+            }
             return self.comment(line, text);
         }
         match lines::footer(text) {
-            Some(Footer::Rows(stated)) => {
-                let found = std::mem::take(&mut self.rows);
-                if stated != found {
-                    (self.list.report).warn(line, Warning::RowCount { stated, found });
-                }
-            }
+            Some(Footer::Rows(stated)) => self.check_row_count(line, stated),
             Some(Footer::Other) => {}
             None => match self.header(line, text) {
                 Ok(true) => {}
                 Ok(false) => self.list.report.reject(line, problem),
                 Err(problem) => self.list.report.abort(line, problem),
             },
+        }
+    }
+
+    fn count_record(&mut self) {
+        *self.uncounted.get_or_insert(0) += 1;
+    }
+
+    /// Compares the number of rows that a footer states with the rows above it.
+    fn check_row_count(&mut self, line: usize, stated: usize) {
+        let found = std::mem::take(&mut self.rows);
+        if let Some(records) = self.uncounted.take()
+            && records < stated
+            // An invalid row is not counted, and has its own error.
+            && !self.list.report.has_errors()
+        {
+            let why = format!("the footer counts {stated} rows, but the table has only {records}");
+            let fix =
+                "export the whole table again; if you removed rows on purpose, delete the footer";
+            self.list.report.reject(line, Problem::new(why, fix));
+        } else if stated != found {
+            (self.list.report).warn(line, Warning::RowCount { stated, found });
         }
     }
 

@@ -243,6 +243,27 @@ fn doubtful_list_is_rejected_with_its_line_and_cause() {
     }
 }
 
+#[test]
+fn table_is_rejected_only_if_its_footer_proves_that_rows_are_lost() {
+    const HEADER: &str = "sequence|at_least\n";
+    for rows in [
+        "p|7\nq|8\n(2 rows)",
+        "p|7\n# q|8\n(2 rows)",
+        "p|7\nsequence|at_least\nq|8\n2 rows selected.",
+        "p|7\nsequence|at_least\nq|8\n(1 row)",
+        "p|7\n(1 row affected)\n(5 rows affected)",
+    ] {
+        parse(Purpose::Marks, &format!("{HEADER}{rows}")).expect(rows);
+    }
+    for (rows, line) in [
+        ("p|7\n(2 rows)", 3),
+        ("p|7\n(1 row)\nsequence|at_least\n(1 row)", 5),
+    ] {
+        assert_rejected(&format!("{HEADER}{rows}"), line, "delete the footer");
+    }
+    assert!(entries(Purpose::Floors, "p | 7\n(2 rows)").contains("delete the footer"));
+}
+
 fn assert_rejected(text: &str, line: usize, cause: &str) {
     let error = parse(Purpose::Marks, text).unwrap_err();
     assert!(error.starts_with(&format!("f:{line}: ")), "{text}: {error}");
@@ -297,7 +318,7 @@ fn suspicious_list_is_accepted_with_a_warning() {
         ("sequence,at_least,cache\np,41,999", "two columns"),
         ("sequence,at_least\np,7\nTotal,7", "if it is a total"),
         ("sequence,at_least\np,7\n#q,8", "looks like an entry"),
-        ("sequence|at_least\np|7\n(2 rows)", "counts 2 rows"),
+        ("sequence|at_least\np|7\nq|8\n(1 row)", "counts 1 rows"),
         ("sequence,at_least\nNULL,7", "lost the name"),
         ("sequence_name,next_val\np,7", "allocationSize"),
         ("table_name,auto_increment\np,7", "stats_expiry"),
