@@ -7,6 +7,9 @@ use highwater_server::sql::Dialect;
 use super::super::columns;
 
 const RESTORE_MODE: &str = "SET SQL_MODE=@OLD_SQL_MODE";
+const MYSQLDUMP_END: &str = "-- Dump completed";
+/// The texts that identify the output of `mysqldump`. With `--compact`, it has only the last.
+const MYSQLDUMP_SIGNS: [&str; 3] = ["-- MySQL dump", "-- MariaDB dump", "SET @saved_cs_client"];
 /// The texts that open a dump, each with the text that shows that it is complete.
 const FRAMES: [(&str, &str); 5] = [
     (
@@ -17,8 +20,8 @@ const FRAMES: [(&str, &str); 5] = [
         "-- PostgreSQL database cluster dump",
         "-- PostgreSQL database cluster dump complete",
     ),
-    ("-- MySQL dump", "-- Dump completed"),
-    ("-- MariaDB dump", "-- Dump completed"),
+    ("-- MySQL dump", MYSQLDUMP_END),
+    ("-- MariaDB dump", MYSQLDUMP_END),
     ("SET @OLD_SQL_MODE=", RESTORE_MODE),
 ];
 /// The first words of a dump that has no opening comment.
@@ -74,26 +77,36 @@ pub(crate) fn detect(head: &str) -> Option<Dialect> {
     })
 }
 
-/// Counts how often each closing text of `FRAMES` is still expected.
+/// The dumps that a file has opened so far.
 #[derive(Debug, Default)]
-pub(super) struct Frames(BTreeMap<&'static str, usize>);
+pub(super) struct Frames {
+    /// How often each closing text of `FRAMES` is still expected.
+    expected: BTreeMap<&'static str, usize>,
+    /// Whether the current dump is from `mysqldump` or `mariadb-dump`.
+    pub(super) is_mysqldump: bool,
+}
 
 impl Frames {
     /// Notes a statement or a comment.
     pub(super) fn observe(&mut self, mut text: &str) {
+        if MYSQLDUMP_SIGNS.iter().any(|sign| text.starts_with(sign)) {
+            self.is_mysqldump = true;
+        } else if text.starts_with(MYSQLDUMP_END) {
+            self.is_mysqldump = false;
+        }
         // HeidiSQL restores the mode with a fallback.
         if text.starts_with("SET SQL_MODE=IFNULL(@OLD_SQL_MODE") {
             text = RESTORE_MODE;
         }
         if let Some((_, close)) = FRAMES.iter().find(|(_, close)| text.starts_with(close)) {
-            let count = self.0.entry(close).or_default();
+            let count = self.expected.entry(close).or_default();
             *count = count.saturating_sub(1);
         } else if let Some((_, close)) = FRAMES.iter().find(|(open, _)| text.starts_with(open)) {
-            *self.0.entry(close).or_default() += 1;
+            *self.expected.entry(close).or_default() += 1;
         }
     }
 
     pub(super) fn are_closed(&self) -> bool {
-        self.0.values().all(|count| *count == 0)
+        self.expected.values().all(|count| *count == 0)
     }
 }

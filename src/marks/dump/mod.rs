@@ -91,6 +91,7 @@ struct InsertHead {
 impl Dump<'_, '_> {
     fn statement(&mut self, text: &str) -> Result<(), Problem> {
         self.frames.observe(text);
+        self.scanner.is_mysqldump = self.frames.is_mysqldump;
         self.objects.line = self.scanner.start;
         let unreadable = || {
             let why = format!("the statement {} is not understood", Excerpt(text));
@@ -339,7 +340,13 @@ impl Dump<'_, '_> {
 
     /// Adds the counters of all tables and sequences, if the dump is complete.
     fn finish(self) {
-        if !self.frames.are_closed() || self.scanner.is_truncated || self.is_in_function {
+        if let Some(line) = self.scanner.misread_line {
+            let why = "a string or a name does not end where mysqldump would end it, so the tables \
+                       after it cannot be read";
+            let fix = "dump with --default-character-set=utf8mb4 --hex-blob --result-file=dump.sql, \
+                       and import that file unchanged";
+            self.list.report.abort(line, Problem::new(why, fix));
+        } else if !self.frames.are_closed() || self.scanner.is_truncated || self.is_in_function {
             let why = "the dump is truncated: its last statement or its closing lines are missing";
             // A handwritten script may lack only its last semicolon.
             let fix = if self.frames.are_closed() {

@@ -3,6 +3,9 @@
 //! The scanner knows only what hides a semicolon: quotes, comments, parentheses and `DELIMITER`
 //! blocks. It works on bytes, because data need not be UTF-8. The text that it returns has no
 //! comments or function bodies, and its long strings are shortened.
+//!
+//! A character set or a conversion can hide a closing quote, and the string then swallows the
+//! statements after it. The output of `mysqldump` is regular enough to prove such a misreading.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -28,6 +31,15 @@ enum Until {
     BlockEnd,
 }
 
+/// The kind of statement that is being read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Statement {
+    Insert,
+    /// A routine, a trigger or an event, whose strings are as their author wrote them.
+    Block,
+    Other,
+}
+
 pub(super) struct Scanner<'a> {
     source: &'a mut dyn Read,
     dialect: Dialect,
@@ -42,12 +54,17 @@ pub(super) struct Scanner<'a> {
     /// The line on which the latest statement, row or line starts.
     pub(super) start: usize,
     text: Vec<u8>,
+    statement: Statement,
     /// Whether an `INSERT` has rows left.
     has_rows: bool,
     /// Whether a backslash escapes a quote in an ordinary string.
     pub(super) has_escapes: bool,
     /// Whether the source ended inside a statement.
     pub(super) is_truncated: bool,
+    /// Whether the statements are from `mysqldump`, so that their strings are checked.
+    pub(super) is_mysqldump: bool,
+    /// The line on which a misread string starts. The scanner reads no further.
+    pub(super) misread_line: Option<usize>,
 }
 
 impl<'a> Scanner<'a> {
@@ -62,9 +79,12 @@ impl<'a> Scanner<'a> {
             line: 1,
             start: 1,
             text: Vec::new(),
+            statement: Statement::Other,
             has_rows: false,
             has_escapes: dialect == Dialect::Mysql,
             is_truncated: false,
+            is_mysqldump: false,
+            misread_line: None,
         }
     }
 
@@ -84,17 +104,17 @@ impl<'a> Scanner<'a> {
                 self.line(0);
             } else if self.dialect == Dialect::Mysql && self.is_at("delimiter ") {
                 if !self.ends_block() {
+                    self.statement = Statement::Block;
                     self.code(Until::BlockEnd, 0);
                 }
                 self.line(0);
             } else if !self.comment() {
-                let is_insert = self.is_at("insert") || self.is_at("replace");
-                let until = if is_insert {
-                    Until::Row
-                } else {
-                    Until::Semicolon
-                };
-                return self.code(until, TEXT_BYTES_MAX);
+                if self.is_at("insert") || self.is_at("replace") {
+                    self.statement = Statement::Insert;
+                    return self.code(Until::Row, TEXT_BYTES_MAX);
+                }
+                self.statement = Statement::Other;
+                return self.code(Until::Semicolon, TEXT_BYTES_MAX);
             }
         }
     }
@@ -251,15 +271,40 @@ impl<'a> Scanner<'a> {
         let is_kept = self.text.len() < limit;
         let whole = if is_kept { usize::MAX } else { 0 };
         let limit = whole.min(self.text.len() + STRING_BYTES_MAX);
+        let is_checked = self.is_mysqldump && self.statement != Statement::Block;
+        let is_value = is_checked && self.statement == Statement::Insert && quote == b'\'';
+        let stops = |byte| byte == quote || byte == b'\\' || is_checked && byte == b'\n';
+        let line = self.line;
         self.consume(1, whole);
-        while let Some(byte) = self.pass(|byte| byte == quote || byte == b'\\', limit) {
+        while let Some(byte) = self.pass(stops, limit) {
+            // mysqldump escapes the line breaks in its rows.
+            if byte == b'\n' && is_value {
+                return self.stop_misreading(line);
+            }
+            // A name or a list of GTIDs can span lines, but not the end of a statement.
+            if byte == b'\n' && matches!(self.previous, [_, b';'] | [b';', b'\r']) {
+                return self.stop_misreading(line);
+            }
             if byte == quote && self.ahead().get(1) != Some(&quote) {
-                return self.consume(1, whole);
+                self.consume(1, whole);
+                // The quote has opened a later value, and the rows between the two are lost.
+                if is_value && !self.ahead().first().copied().is_none_or(ends_value) {
+                    self.stop_misreading(line);
+                }
+                return;
             }
             // An escape or a doubled quote is kept or dropped as a whole.
-            let length = if byte == quote || has_escapes { 2 } else { 1 };
+            let is_pair = byte == quote || byte == b'\\' && has_escapes;
+            let length = if is_pair { 2 } else { 1 };
             self.consume(length, if self.text.len() < limit { whole } else { 0 });
         }
+    }
+
+    /// Ends the source inside the current statement, because the string on `line` was misread.
+    fn stop_misreading(&mut self, line: usize) {
+        self.misread_line = Some(line);
+        self.unread = 0..0;
+        self.end.get_or_insert(Ok(()));
     }
 
     /// Skips a string such as `$body$ … $body$`, or else only the dollar sign.
@@ -342,6 +387,11 @@ impl<'a> Scanner<'a> {
         }
         self.buffer.get(self.unread.clone()).unwrap_or_default()
     }
+}
+
+/// Returns whether the byte can follow a value of an `INSERT`.
+fn ends_value(byte: u8) -> bool {
+    matches!(byte, b',' | b')' | b';') || byte.is_ascii_whitespace()
 }
 
 fn is_word(byte: u8) -> bool {

@@ -223,6 +223,53 @@ fn missing_position_is_reported_with_its_cause() {
     assert!(outcome(&edited).contains("or edited: \"empty\""));
 }
 
+/// The line before each table of `mysqldump`, even with `--compact`.
+const MYSQLDUMP_SIGN: &str = "/*!40101 SET @saved_cs_client     = @@character_set_client */;\n";
+
+/// Returns a MySQL dump of the table `t`, between `head` and `statements`.
+fn mysql_table(head: &str, statements: &str) -> String {
+    format!(
+        "{head}CREATE TABLE `t` (`id` int AUTO_INCREMENT, `a` text) AUTO_INCREMENT=8;\n{statements}"
+    )
+}
+
+#[test]
+fn string_may_span_lines_where_its_tool_writes_it_so() {
+    let row = "INSERT INTO `t` VALUES (1,'x;\ny');";
+    for (head, statements) in [
+        ("-- phpMyAdmin SQL Dump\n", row),
+        ("-- MySQL dump 10.13\n-- Dump completed\n", row),
+        (MYSQLDUMP_SIGN, "SET @@GLOBAL.GTID_PURGED='a:1-5,\nb:1';"),
+        (
+            MYSQLDUMP_SIGN,
+            "INSERT INTO `t` (`id`, `x\ny`) VALUES\n(1,'x\\ny'),\n(2,'');",
+        ),
+        (
+            MYSQLDUMP_SIGN,
+            "DELIMITER ;;\nCREATE PROCEDURE p() INSERT t VALUES ('x;\ny');;\nDELIMITER ;",
+        ),
+    ] {
+        assert_eq!(entries(&mysql_table(head, statements)), "t=7<2147483647");
+    }
+}
+
+#[test]
+fn mysqldump_with_a_misread_string_is_rejected() {
+    for statements in [
+        "INSERT INTO `t` VALUES (1,'x\\'),\n(2,'it\\'s');",
+        "INSERT INTO `t` VALUES (1,'x?),(2,'y'),(3,'z?),(4,'y');",
+        "CREATE TABLE `u` (`id` int) COMMENT='x?;\nCREATE TABLE `v` (`id` int) COMMENT='x?;",
+        "DROP TABLE `x?;\nCREATE TABLE `v` (`id` int) ENGINE=x;\nDROP TABLE `y?;",
+    ] {
+        for end in ["\n", "\r\n"] {
+            let found = outcome(&mysql_table(MYSQLDUMP_SIGN, statements).replace('\n', end));
+
+            assert!(found.starts_with("f:3: "), "{statements}: {found}");
+            assert!(found.contains("--result-file"), "{statements}: {found}");
+        }
+    }
+}
+
 #[test]
 fn list_is_not_taken_for_a_dump() {
     for text in [
