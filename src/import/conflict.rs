@@ -95,7 +95,7 @@ pub(crate) fn in_create(requested: &CreateBody, found: &SequenceBody) -> Vec<Dif
 pub(crate) fn in_entry(mark: &Mark, found: &SequenceBody) -> Vec<Difference> {
     let mut differences = in_numbers(&mark.settings, found);
     // An export has every setting, so its entry without a layout is a counter.
-    if mark.settings.time.is_some() || mark.state.is_some() {
+    if mark.settings.time.is_some() || mark.is_export() {
         differences.extend(in_time(mark.settings.time, found));
     }
     if let Some(state) = mark.state {

@@ -9,6 +9,7 @@
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use highwater_client::{ChangeStatus, Changes, Client, ClientError, Consistency, Run};
+use highwater_common::clock;
 use highwater_common::wire::{
     AlterBody, CreateBody, ImportResult, ImportedBody, Problem, ProblemCode, SequenceBody,
 };
@@ -16,6 +17,7 @@ use highwater_common::wire::{
 use super::conflict::{self, Difference};
 use super::existing::{Existing, is_covered, value};
 use super::margin::Margin;
+use super::rejections::{self, local_problem};
 use super::shell::ShellCommands;
 use super::targets::without_settings;
 use crate::marks::{Mark, SequenceState};
@@ -139,7 +141,13 @@ impl<'a> Destination<'a> {
 
     /// Returns the result of an entry that has no part in the common commit.
     async fn settle(self, mark: &Mark) -> Result<Option<Sent>, ClientError> {
-        let Some(found) = self.existing.get(&mark.sequence) else {
+        let found = self.existing.get(&mark.sequence);
+        if let Some(problem) = rejections::find(mark, found, clock::unix_ms()) {
+            let fix = Some(problem.hint.clone());
+            let sent = Sent::rejected(mark, problem);
+            return Ok(Some(Sent { fix, ..sent }));
+        }
+        let Some(found) = found else {
             if mark.value.is_none() {
                 return self.create_unused(mark).await.map(Some);
             }
@@ -340,13 +348,10 @@ impl<'a> Destination<'a> {
     }
 }
 
-/// Returns the problem for a conflict that no node has reported, so it has no request id.
+/// Returns the problem for a conflict that no node has reported.
 fn conflict_problem() -> Problem {
     let hint = "correct the entry, or change the sequence";
-    Problem {
-        request_id: String::new(),
-        ..ProblemCode::SequenceExists.problem(String::new(), hint)
-    }
+    local_problem(ProblemCode::SequenceExists, String::new(), hint)
 }
 
 fn is_conflict(problem: &Problem) -> bool {

@@ -5,9 +5,12 @@
 
 pub(crate) mod blocks;
 pub(crate) mod conflict;
+pub(crate) mod early_grants;
 pub(crate) mod entries;
 pub(crate) mod existing;
 pub(crate) mod margin;
+pub(crate) mod new_names;
+mod rejections;
 pub(crate) mod same_sequences;
 pub(crate) mod shards;
 pub(crate) mod shell;

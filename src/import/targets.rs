@@ -71,7 +71,7 @@ pub(crate) async fn resolve(
     let mut resolved = Vec::with_capacity(marks.len());
     for mark in marks {
         // An export has an entry for each name, and both may exist with their own marks and states.
-        if mark.state.is_some() {
+        if mark.is_export() {
             resolved.push(mark);
             continue;
         }
@@ -146,11 +146,10 @@ async fn adapt(
     if state != State::Active {
         return Ok(());
     }
-    // A last value may be the start of a block, and only the sequence knows the block's size.
+    // Only the sequence knows the size of the last value's block.
     if mark.origin == Origin::LastValue {
         let found = client.show_sequence(&mark.sequence).await?;
-        let increment = value(found.increment).max(1);
-        mark.value = Some(mark.at_least().saturating_add(increment - 1).into());
+        mark.cover_block(value(found.increment));
         return Ok(());
     }
     // A counter has a start only if its increment is above 1. Otherwise it is always in step.
@@ -233,7 +232,7 @@ async fn read_qualified(client: &Client) -> Result<Counters, ClientError> {
 /// sequences whose names start with `public.`.
 fn needs_decision(mark: &Mark, qualified: &Counters) -> bool {
     // The entry of an export applies only to its own name.
-    if mark.state.is_some() {
+    if mark.is_export() {
         return false;
     }
     let name = unqualified(&mark.sequence);

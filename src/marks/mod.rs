@@ -106,6 +106,24 @@ impl Mark {
         self.state == Some(SequenceState::Retired)
     }
 
+    /// Returns whether the entry is from `sequence export`.
+    pub(crate) fn is_export(&self) -> bool {
+        self.state.is_some()
+    }
+
+    /// Returns whether the entry has only the position of a sequence, and not its increment.
+    pub(crate) fn lacks_definition(&self) -> bool {
+        matches!(self.origin, Origin::LastValue | Origin::NextValue)
+    }
+
+    /// Raises a last value to the end of the block with `increment` ids that it may have started.
+    pub(crate) fn cover_block(&mut self, increment: u64) {
+        if self.origin == Origin::LastValue {
+            let rest = increment.saturating_sub(1);
+            self.value = Some(self.at_least().saturating_add(rest).into());
+        }
+    }
+
     /// Returns the mark in the form that the list used, or 0 if there is none.
     pub(crate) fn number(&self) -> Number {
         self.value.unwrap_or_else(|| 0_u64.into())
@@ -143,27 +161,24 @@ impl Mark {
     /// Returns whether the sequence continues with the value that its source would return next.
     pub(crate) fn follows_source(&self) -> bool {
         match self.origin {
-            Origin::List => self.state.is_some(),
+            Origin::List => self.is_export(),
             Origin::Counter => self.settings.increment.is_some(),
             Origin::LastValue => true,
-            Origin::StoredIds => false,
+            Origin::NextValue | Origin::StoredIds => false,
         }
     }
 
     /// Returns the name and the floor for a restore. `settings` looks up a sequence in the backup,
     /// which supplies the increment that a last value lacks.
     pub(crate) fn into_floor(
-        self,
+        mut self,
         settings: impl Fn(&SequenceName) -> Option<Settings>,
     ) -> (SequenceName, u64) {
-        let mut value = self.at_least();
         let alias = || settings(&source::alias(&self.sequence)?);
-        // A last value may be the start of a block with one increment of ids.
-        if self.origin == Origin::LastValue
-            && let Some(found) = settings(&self.sequence).or_else(alias)
-        {
-            value = value.saturating_add(found.increment().get() - 1);
+        if let Some(found) = settings(&self.sequence).or_else(alias) {
+            self.cover_block(found.increment().get());
         }
+        let value = self.at_least();
         (self.sequence, value)
     }
 }
@@ -177,6 +192,8 @@ pub(crate) enum Origin {
     Counter,
     /// The mark is the last value of a sequence whose increment is unknown.
     LastValue,
+    /// The mark is 1 below the next value of a sequence whose increment is unknown.
+    NextValue,
     /// The mark is the highest stored id of a Highwater sequence, so it is only a lower bound.
     StoredIds,
 }

@@ -118,6 +118,11 @@ pub(super) enum Doubt {
     #[error("these counters have no position, so their floors cover only the stored ids")]
     NoPosition,
     #[error(
+        "the dump does not define these sequences, which may belong to an extension, so a new \
+         sequence gets increment 1"
+    )]
+    InExtension,
+    #[error(
         "if the rows of these tables are counters, their ids will repeat unless you --skip the \
          table and import its rows as a list"
     )]

@@ -166,6 +166,9 @@ impl Dump<'_, '_> {
         if cursor.eat("sequence") {
             self.objects.define(&mut { cursor }, Kind::Sequence)?;
             self.objects.alter_sequence(cursor)
+        } else if cursor.eat("extension") {
+            self.objects.has_extension = true;
+            Some(())
         } else if cursor.eat("domain") {
             self.objects.create_domain(cursor)
         } else if cursor.eat("table") {

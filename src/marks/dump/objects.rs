@@ -130,6 +130,8 @@ pub(super) struct Objects {
     pub(super) leased: BTreeMap<String, usize>,
     /// The schema of unqualified names, unless it is `public`. Old versions of `pg_dump` set it.
     pub(super) schema: Option<String>,
+    /// Whether the dump has `CREATE EXTENSION`, which can create sequences.
+    pub(super) has_extension: bool,
     /// The line of the current statement.
     pub(super) line: usize,
 }

@@ -131,7 +131,11 @@ impl Objects {
             Some(sequence.use_as_source())
         } else if is_serial || after("as identity").is_some() {
             let implicit = format!("{}_{name}_seq", self.all.get(table)?.counter.name);
-            Some(self.named(implicit, "public")?.use_as_source())
+            let sequence = self.named(implicit, "public")?;
+            if is_serial {
+                sequence.counter.increment.get_or_insert(1);
+            }
+            Some(sequence.use_as_source())
         } else if let Some(cursor) = after("default") {
             self.leased_source(cursor)
                 .or_else(|| self.default_source(cursor))

@@ -9,9 +9,6 @@ use super::super::report::{Doubt, Problem, Warning};
 use super::super::{List, Origin, Purpose};
 use super::objects::{Kind, Object, Objects, Source, TableColumn};
 
-const NO_DEFINITIONS: &str = "the dump does not define its sequences, as with --data-only, so a \
-    new sequence gets increment 1; if the source has a larger one, ids can repeat, so import a dump \
-    with the schema";
 const NO_ROWS: &str = "the dump has no rows, so the import cannot see counter rows; a row that is \
     not imported can continue from its table's AUTO_INCREMENT and repeat ids, so if a table has \
     counter rows, see docs/reference/import.md#counter-rows-per-tenant";
@@ -41,6 +38,8 @@ enum State {
     Complete,
     /// The dump has the position but no definition, as with `pg_dump --data-only`.
     NoDefinition,
+    /// The dump has the position, and leaves the definition to an extension.
+    InExtension,
     /// The counter is an `AUTO_INCREMENT` that is still at 1.
     Unused,
     /// The counter has no position, and its stored ids are the floor of a restore.
@@ -173,9 +172,10 @@ fn add_object(object: &Object, places: &[Place<'_>], context: Context<'_>, list:
         State::CounterTable => return list.report.doubt(line, name, Doubt::NoColumn),
         State::Unusable(reason) => return list.omit(line, name, reason),
         State::Complete => Origin::Counter,
-        State::NoDefinition => {
-            list.report.warn_once(line, Warning::Caveat(NO_DEFINITIONS));
-            origin_without_definition(&counter)
+        State::NoDefinition => origin_without_definition(&counter),
+        State::InExtension => {
+            list.report.doubt(line, name, Doubt::InExtension);
+            Origin::Counter
         }
         State::Unused => {
             counter.raise(Meaning::Next, 1);
@@ -216,10 +216,15 @@ fn state(object: &Object, counter: &Counter, context: Context<'_>) -> State {
     if context.purpose == Purpose::Marks && counter.is_exhausted_by_rows() {
         return State::Unusable(Unusable::StoredAtLimit);
     }
-    if object.kind == Kind::Undefined {
-        return State::NoDefinition;
+    // `ALTER SEQUENCE` or the type `serial` can also give the increment.
+    if object.kind != Kind::Undefined || counter.increment.is_some() {
+        return State::Complete;
     }
-    State::Complete
+    // A data-only dump creates no extension.
+    if context.objects.has_extension {
+        return State::InExtension;
+    }
+    State::NoDefinition
 }
 
 /// Classifies an object for which the dump has no position.
@@ -256,10 +261,10 @@ fn state_without_position(object: &Object, counter: &Counter, context: Context<'
 /// on the increment, which an existing sequence or a backup can still supply.
 fn origin_without_definition(counter: &Counter) -> Origin {
     let meaning = counter.position.map(|position| position.meaning);
-    if meaning == Some(Meaning::Last) && counter.increment.is_none() {
+    if meaning == Some(Meaning::Last) {
         return Origin::LastValue;
     }
-    Origin::Counter
+    Origin::NextValue
 }
 
 /// Returns the reason why a counter's stored ids are not checked, if there is one.

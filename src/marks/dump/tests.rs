@@ -207,7 +207,10 @@ fn missing_position_is_reported_with_its_cause() {
             "without data: \"t\"",
         ),
         ("/*!40101 SET NAMES gbk */;", "utf8mb4"),
-        ("SELECT setval('a', 1);", "--data-only"),
+        (
+            "CREATE EXTENSION e; SELECT setval('a', 1);",
+            "increment 1: \"a\"",
+        ),
         (
             "INSERT INTO leaf_alloc VALUES ('a', 1); SELECT setval('a', 1);",
             "\"leaf_alloc\" are not imported",

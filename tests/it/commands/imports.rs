@@ -437,13 +437,14 @@ async fn rehearsal_warns_of_a_mark_far_ahead_of_the_clock() {
     let node = Fixture::start().await;
     node.run("sequence create p --time snowflake", "", 0);
     let now = UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000;
-    let warns = |elapsed_ms: u64| {
-        let output = node.run("sequence import - --dry-run", &list(elapsed_ms << 22), 0);
+    let warns = |lead_ms: u64| {
+        let mark = (now + lead_ms - 1_288_834_974_657) << 22;
+        let output = node.run("sequence import - --dry-run", &list(mark), 0);
         output.err.contains("ahead of the clock")
     };
 
-    assert!(warns(now), "the generator counts from 1970");
-    assert!(!warns(now + 30_000 - 1_288_834_974_657));
+    assert!(warns(3_600_000));
+    assert!(!warns(30_000));
 }
 
 #[tokio::test]

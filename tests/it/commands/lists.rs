@@ -82,6 +82,7 @@ async fn mark_applies_to_each_existing_spelling_and_keeps_the_increment() {
         "public.b",
         "c",
         "public.c",
+        "e",
         "pooled --increment 50",
         "plain",
     ] {
@@ -128,7 +129,7 @@ async fn mark_applies_to_each_existing_spelling_and_keeps_the_increment() {
         for written in [name, &format!("public.{name}")] {
             let imported = run(
                 "sequence import -",
-                &format!("sequence,at_least\n{written},90"),
+                &format!("sequence,at_least\n{written},30"),
             );
             assert_eq!(imported.exit, exit, "{written}: {}", imported.err);
         }

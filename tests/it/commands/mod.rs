@@ -26,3 +26,4 @@ mod slow_changes;
 mod startup_errors;
 mod top;
 mod unconfirmed_secrets;
+mod unsafe_imports;

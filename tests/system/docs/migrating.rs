@@ -2,6 +2,7 @@
 //! against real databases.
 
 mod margin;
+mod misread_dumps;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -702,6 +703,10 @@ async fn postgres_dumps_and_exports_continue_with_the_next_id_of_the_source() {
                 "cycle or leave the range from 0 to 2^64 - 1: \"ring\"",
             ),
             ("pg_dump --schema-only shop", "--schema-only"),
+            (
+                "pg_dump --data-only -T hibernate_sequences shop",
+                "a data-only dump lacks its increment",
+            ),
             ("pg_dump -Fc shop", "pg_restore"),
             ("pg_dump shop | sed '/setval.*orders/,$d'", "truncated"),
             ("psql -X shop -c 'TABLE pg_sequences'", "north.bills"),
@@ -715,10 +720,6 @@ async fn postgres_dumps_and_exports_continue_with_the_next_id_of_the_source() {
             ("pg_dump --clean shop", &all),
             ("pg_dumpall --inserts --quote-all-identifiers", &all),
             ("pg_dump -Fc --column-inserts shop | pg_restore -f -", &all),
-            (
-                "pg_dump --data-only -T hilo -T '\"User\"*' -T 'loaded*' shop",
-                &all[2..5],
-            ),
             (
                 "psql -X shop -c 'SELECT * FROM pg_sequences WHERE last_value > 0'",
                 &all[..3],

@@ -2,13 +2,16 @@
 
 import json
 import subprocess
+import time
 
 from nodes import PROGRAM, Case
 from postgres import Postgres, programs
 from shards import ListeningCluster, install
 from tools import run
 
-SCHEMA = """
+# The clock alone covers an id from the past, and an import rejects one that is over a day ahead.
+EVENT = ((int(time.time()) + 12 * 3600) * 1000 - 1288834974657) << 22
+SCHEMA = f"""
     CREATE TABLE photos (title text, id bigint DEFAULT highwater.next_id('Photos'));
     INSERT INTO photos VALUES ('a', 17);
     CREATE SCHEMA north;
@@ -18,7 +21,7 @@ SCHEMA = """
     CREATE TABLE events (id bigint DEFAULT highwater.next_id('events')) PARTITION BY RANGE (id);
     CREATE TABLE all_events (id bigint);
     ALTER TABLE events ATTACH PARTITION all_events DEFAULT;
-    INSERT INTO events VALUES (9000000000000000000); -- The clock alone covers an id from the past.
+    INSERT INTO events VALUES ({EVENT});
 
     CREATE TABLE animals (id integer DEFAULT highwater.next_id('animals'));
     CREATE TABLE cats (name text) INHERITS (animals);
@@ -35,7 +38,7 @@ SCHEMA = """
     CREATE TABLE highwater.hibernate_sequence AS SELECT 9 AS next_val;
     CREATE FUNCTION highwater.on_ddl() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
     CREATE EVENT TRIGGER on_ddl ON ddl_command_end EXECUTE FUNCTION highwater.on_ddl()"""
-STORED = {"Photos": 5007, "events": 9 * 10**18, "animals": 30, "bills_id_seq": 40}
+STORED = {"Photos": 5007, "events": EVENT, "animals": 30, "bills_id_seq": 40}
 FORMATS = [[], ["--inserts"], ["--column-inserts", "--quote-all-identifiers"], ["--clean", "--load-via-partition-root"]]
 
 
@@ -96,6 +99,7 @@ class ConvertedDump(Case):
         self.sequence("check", dump)
 
     def test_data_only_dump_reports_that_it_lacks_the_defaults(self):
+        self.sequence("create", "bills_id_seq")
         self.assertIn("highwater.next_id", self.sequence("import", self.dump("--data-only")).stderr)
         self.shard.run("DROP TABLE bills")
         self.assertIn("highwater.next_id", self.sequence("check", self.dump("--data-only"), code=2).stderr)

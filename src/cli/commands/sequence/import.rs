@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use highwater_client::{ChangeStatus, Client, ClientError, Run};
 use highwater_common::clock;
-use highwater_common::sequence::IMPORT_PARTS_MAX;
+use highwater_common::sequence::{IMPORT_PARTS_MAX, SequenceName};
 use highwater_common::wire::{ImportResult, ImportedBody, SequenceBody};
 use serde::Serialize;
 
@@ -22,13 +22,14 @@ use crate::cli::error::{CliError, Exit, problem_exit};
 use crate::cli::humanize::short_duration;
 use crate::cli::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
 use crate::cli::output::{Format, Output};
+use crate::import::early_grants::{self, EarlyGrant};
 use crate::import::entries::{Destination, Sent, combine};
 use crate::import::existing::{self, Existing, is_covered, value};
 use crate::import::margin::{self, Margin, NamedSize, Sizes};
-use crate::import::same_sequences;
 use crate::import::shards::Interleaved;
 use crate::import::shell::ShellCommands;
 use crate::import::targets::resolve;
+use crate::import::{new_names, same_sequences};
 use crate::marks::{Mark, Origin};
 
 const EXAMPLES: &str = "\
@@ -49,12 +50,19 @@ value. Marks never decrease, so you can safely repeat an interrupted import.
 If a file has an invalid line, nothing is imported (exit code 2). If a sequence
 is retired or exists with other settings, its line is rejected and the other
 lines are still imported (exit code 4). A sequence with other settings keeps
-them, but its mark is raised.";
+them, but its mark is raised.
+
+If the import advances a counter that has already granted ids, those ids may be
+in use. The mark is raised, but the exit code is 4: restart the counter's
+workers. This does not apply to the output of `sequence export`.";
 
 const STOP_WARNING: &str =
     "warning: ids will repeat unless the source was stopped before this export";
 const MARGIN_WARNING: &str = "warning: ids will repeat if an old counter passes its limit, as \
     AUTO_INCREMENT does when its table stores a new id";
+const EARLY_GRANTS_HINT: &str = "  hint: once the mark is raised, restart the workers, which may \
+    still hold such ids, and search for duplicates; see \
+    docs/reference/import.md#ids-granted-before-the-import";
 
 /// The lead over this machine's clock that a fast clock is unlikely to explain.
 const SUSPICIOUS_LEAD_MS: u64 = 60_000;
@@ -115,7 +123,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         output.note(MARGIN_WARNING);
     } else if marks
         .iter()
-        .any(|mark| matches!(mark.origin, Origin::Counter | Origin::LastValue))
+        .any(|mark| mark.origin == Origin::Counter || mark.lacks_definition())
     {
         output.note(STOP_WARNING);
     }
@@ -126,6 +134,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
         results,
         status,
         margins,
+        granted_early,
     } = block_on(apply(
         &client,
         &args.connect,
@@ -144,7 +153,7 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {
              created or advanced",
         );
     }
-    let mut report = Report::of(&marks, results);
+    let mut report = Report::of(&marks, results, granted_early);
     // A rejected line has not recorded its limit.
     if report.refused == 0 {
         report.margins = margins;
@@ -162,13 +171,15 @@ struct Outcome {
     status: ChangeStatus,
     /// One margin for each of `marks`, or none without `--margin`.
     margins: Vec<Margin>,
+    /// The counters that granted ids before the import raised their marks.
+    granted_early: Vec<SequenceName>,
 }
 
 /// Fits the entries to the sequences that exist, imports them, and prints the warnings.
 async fn apply(
     client: &Client,
     connect: &Connect,
-    marks: Vec<Mark>,
+    mut marks: Vec<Mark>,
     margin_sizes: Option<&Sizes>,
     run: Run,
     output: &Output,
@@ -178,6 +189,9 @@ async fn apply(
 
     // Fitting an entry to a sequence drops its remainder, so this comes first.
     let interleaved = Interleaved::find(&marks);
+
+    // The first entry of a name has the settings of a new sequence.
+    marks.sort_by_key(Mark::lacks_definition);
 
     // `x` and `public.x` are one counter.
     let (mut marks, notes) = resolve(client, marks).await.map_err(read_error)?;
@@ -189,7 +203,7 @@ async fn apply(
 
     // A name keeps its highest mark.
     warn_of_repeated_names(&marks, output);
-    merge_new_names(&mut marks, &existing);
+    new_names::merge(&mut marks, &existing);
 
     // All margins are checked first, so that an invalid one changes nothing.
     let margins = match margin_sizes {
@@ -207,7 +221,12 @@ async fn apply(
         existing: &existing,
         margins: &margins,
     };
-    let (status, results) = import(destination, &marks, output).await?;
+    let mut results = Vec::with_capacity(marks.len());
+    let status = import(destination, &marks, &mut results, output).await;
+
+    // A failed import may have raised marks too, and its next run could not detect the grants.
+    let granted_early = report_early_grants(&marks, &existing, &results, output);
+    let status = status?;
 
     for (mark, imported) in marks.iter().zip(&results) {
         let before = existing.get(&mark.sequence);
@@ -224,7 +243,32 @@ async fn apply(
         results,
         status,
         margins,
+        granted_early,
     })
+}
+
+/// Prints the counters that granted ids before the import, and returns their names.
+fn report_early_grants(
+    marks: &[Mark],
+    existing: &Existing,
+    results: &[ImportedBody],
+    output: &Output,
+) -> Vec<SequenceName> {
+    let mut names = Vec::new();
+    for EarlyGrant { mark, previous } in early_grants::find(marks, existing, results) {
+        output.note(format_args!(
+            "{}: {}: the sequence has already granted ids up to {previous}, but the source has \
+             reached {}, so those ids can repeat",
+            mark.location,
+            mark.sequence,
+            mark.number()
+        ));
+        names.push(mark.sequence.clone());
+    }
+    if !names.is_empty() {
+        output.note(EARLY_GRANTS_HINT);
+    }
+    names
 }
 
 /// Removes the entries of converted tables without ids. They would start a missing sequence at 1,
@@ -322,35 +366,6 @@ fn warn_of_repeated_names(marks: &[Mark], output: &Output) {
     }
 }
 
-/// Gives each entry of a new sequence the highest of their marks, and the first entry's range of ids
-/// by default. Whichever entries fail, none then creates the sequence below another's mark.
-fn merge_new_names(marks: &mut [Mark], existing: &Existing) {
-    let mut new: Vec<_> = marks.iter_mut().collect();
-    new.retain(|mark| !existing.contains_key(&mark.sequence));
-    new.sort_by(|a, b| a.sequence.cmp(&b.sequence));
-    for entries in new.chunk_by_mut(|a, b| a.sequence == b.sequence) {
-        let values = entries.iter().map(|mark| mark.number());
-        let Some(highest) = values.max_by_key(|at_least| value(*at_least)) else {
-            continue;
-        };
-        let [first, others @ ..] = entries else {
-            continue;
-        };
-        if others.is_empty() {
-            continue;
-        }
-        // Entries without a mark are sent separately, and one could revive what another has retired.
-        first.value = Some(highest);
-        for other in others {
-            other.value = Some(highest);
-            let settings = &mut other.settings;
-            settings.start = settings.start.or(first.settings.start);
-            settings.increment = settings.increment.or(first.settings.increment);
-            settings.max_value = settings.max_value.or(first.settings.max_value);
-        }
-    }
-}
-
 /// Returns a warning if a name stays below the mark, or its sequence moves far ahead of the clock.
 /// `before` is the sequence before the import, if it existed.
 fn warning(mark: &Mark, imported: &ImportedBody, before: Option<&SequenceBody>) -> Option<String> {
@@ -380,15 +395,15 @@ fn warning(mark: &Mark, imported: &ImportedBody, before: Option<&SequenceBody>) 
     ))
 }
 
-/// Imports the list in chunks. Prints rejected lines immediately, because a
-/// later chunk may fail.
+/// Imports the list in chunks, and appends to `results`. Prints rejected lines immediately, because
+/// a later chunk may fail.
 async fn import(
     destination: Destination<'_>,
     marks: &[Mark],
+    results: &mut Vec<ImportedBody>,
     output: &Output,
-) -> Result<(ChangeStatus, Vec<ImportedBody>), CliError> {
+) -> Result<ChangeStatus, CliError> {
     let mut status = ChangeStatus::NotNeeded;
-    let mut results = Vec::with_capacity(marks.len());
     let mut last_progress = Instant::now();
     for part in marks.chunks(IMPORT_PARTS_MAX) {
         let response = destination.send(part).await;
@@ -413,7 +428,7 @@ async fn import(
             last_progress = Instant::now();
         }
     }
-    Ok((status, results))
+    Ok(status)
 }
 
 /// Returns the fix if the entry was rejected and one is known.
@@ -449,6 +464,8 @@ struct Report<'a> {
     sequences: Vec<Line<'a>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     margins: Vec<Margin>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    granted_early: Vec<SequenceName>,
 }
 
 /// The result for one line.
@@ -461,7 +478,7 @@ struct Line<'a> {
 }
 
 impl<'a> Report<'a> {
-    fn of(marks: &'a [Mark], results: Vec<ImportedBody>) -> Self {
+    fn of(marks: &'a [Mark], results: Vec<ImportedBody>, granted_early: Vec<SequenceName>) -> Self {
         let count = |result| {
             results
                 .iter()
@@ -484,6 +501,7 @@ impl<'a> Report<'a> {
                 })
                 .collect(),
             margins: Vec::new(),
+            granted_early,
         }
     }
 
@@ -499,12 +517,23 @@ impl<'a> Report<'a> {
             0 => String::new(),
             some => format!(", {some} refused: correct the rejected lines and repeat the import"),
         };
-        format!("{created} created, {advanced} advanced, {unchanged} unchanged{refused}")
+        let restart = match self.granted_early.as_slice() {
+            [] => String::new(),
+            names => format!(
+                "; restart the workers of {}",
+                list_names(&BTreeSet::from_iter(names))
+            ),
+        };
+        format!("{created} created, {advanced} advanced, {unchanged} unchanged{refused}{restart}")
     }
 
-    /// Returns the exit code for the first rejected line, or success if there is none.
+    /// Returns the exit code for the first rejected line, or else that for the early grants.
     fn exit(&self) -> Exit {
         let mut problems = (self.sequences.iter()).filter_map(|line| line.answer.problem.as_ref());
-        problems.next().map_or(Exit::Ok, problem_exit)
+        match problems.next() {
+            Some(problem) => problem_exit(problem),
+            None if self.granted_early.is_empty() => Exit::Ok,
+            None => Exit::Conflict,
+        }
     }
 }

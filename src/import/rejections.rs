@@ -1,0 +1,62 @@
+//! Rejects the entries that the cluster would accept, but that the import knows to be unsafe.
+
+use highwater_common::wire::{Problem, ProblemCode, SequenceBody};
+
+use super::existing::{is_covered, value};
+use crate::marks::Mark;
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+
+/// The largest lead over the clock that an import gives a time-based sequence. An entry with a
+/// larger lead is rejected.
+/// Test: `import_moves_a_time_based_sequence_at_most_a_day_ahead`.
+const LEAD_MS_MAX: u64 = DAY_MS;
+
+/// Returns the reason why an entry must not be sent, if there is one. `found` is its sequence.
+pub(super) fn find(mark: &Mark, found: Option<&SequenceBody>, now_ms: u64) -> Option<Problem> {
+    // The default increment of 1 would make the blocks of a larger increment overlap.
+    if found.is_none() && mark.lacks_definition() {
+        return Some(local_problem(
+            ProblemCode::UnknownSequence,
+            "the sequence does not exist, and a data-only dump lacks its increment".to_owned(),
+            "import a dump that has the schema and the data, or first create the sequence with \
+             the increment of its source",
+        ));
+    }
+    let days = excessive_lead_ms(mark, found, now_ms)? / DAY_MS;
+    let unit = if days == 1 { "day" } else { "days" };
+    Some(local_problem(
+        ProblemCode::InvalidBody,
+        format!("the mark is over {days} {unit} ahead of the clock, and the limit is 1 day"),
+        "check that the sequence has the time layout of its generator; see \
+         docs/guide/migrate.md#snowflake-generators",
+    ))
+}
+
+/// Returns the lead that the entry would give a time-based sequence, if it is above the limit.
+fn excessive_lead_ms(mark: &Mark, found: Option<&SequenceBody>, now_ms: u64) -> Option<u64> {
+    // An export has the layout in which its mark was granted.
+    if mark.is_export() {
+        return None;
+    }
+    // The entry does not move the sequence.
+    if found.is_some_and(|found| found.retired || is_covered(mark, found)) {
+        return None;
+    }
+    // The cluster explains a mark above the maximum.
+    let max_value = found.map_or(mark.settings.max_value, |found| Some(found.max_value));
+    if max_value.is_some_and(|max| value(max) < mark.at_least()) {
+        return None;
+    }
+    let layout = found.map_or(mark.settings.time, |found| found.time)?;
+    let lead_ms = layout.lead_ms(mark.value.map(value), now_ms);
+    (lead_ms > LEAD_MS_MAX).then_some(lead_ms)
+}
+
+/// Returns a problem that no node has reported, so it has no request id.
+pub(super) fn local_problem(code: ProblemCode, detail: String, hint: &str) -> Problem {
+    Problem {
+        request_id: String::new(),
+        ..code.problem(detail, hint)
+    }
+}
