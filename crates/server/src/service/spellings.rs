@@ -11,8 +11,8 @@
 //!   and [`Service::confirm`] repeats it on a linearizable read after the grant. If it still holds,
 //!   every table that has the new sequence also has this grant.
 //!
-//! A MySQL row may use a fallback only while no row of its table has a sequence. A fallback is always
-//! provisional, so a stale table cannot hide such a sequence.
+//! A MySQL row may use a fallback only while no row of its table has a sequence, and never if its key
+//! is a number above 1. A fallback is always provisional, so a stale table cannot hide such a sequence.
 
 mod conflict;
 mod fallback_log;
@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use tracing::Level;
 
 pub(crate) use self::conflict::NameConflict;
+use self::conflict::NoFallback;
 pub(super) use self::fallback_log::FallbackLog;
 use super::{Permission, RequestContext, Service, ServiceError};
 use crate::config::Protocol;
@@ -56,6 +57,8 @@ pub(crate) struct Row {
     /// `table:`, with which the own name of each row starts. `None` if that is not a valid name.
     pub(crate) prefix: Option<SequenceName>,
     pub(crate) key_type: KeyType,
+    /// The key's value if it is an integer, whatever its type.
+    pub(crate) number: Option<i128>,
 }
 
 /// The type with which a client has sent a row's key.
@@ -89,8 +92,9 @@ pub(crate) struct Choice {
 struct Names {
     /// The listed names, and for a counter row also their other letter cases.
     all: Vec<SequenceName>,
-    /// Whether any row of the counter's MySQL table has a sequence of its own, or had one.
-    has_row_sequences: bool,
+    /// A spelling of `table:` under which a row of the counter's MySQL table has a sequence of its
+    /// own, or had one.
+    used_prefix: Option<SequenceName>,
 }
 
 /// The highest id that a counter may have received under another name.
@@ -133,7 +137,7 @@ impl Spellings {
         match self {
             Self::Named(_) => Names {
                 all: listed,
-                has_row_sequences: false,
+                used_prefix: None,
             },
             Self::Row(row) => row.search(table, &listed),
         }
@@ -212,10 +216,8 @@ impl Spellings {
             let name = self.own().clone();
             return Some(NameConflict::BothActive { name, other });
         }
-        // The table has one counter per row, so the import has probably missed this one.
         if let Self::Row(row) = self
-            && names.has_row_sequences
-            && let Some(conflict) = row.borrowing(table, choice)
+            && let Some(conflict) = row.borrowing(table, names, choice)
         {
             return Some(conflict);
         }
@@ -255,7 +257,7 @@ impl Row {
         }
         Names {
             all,
-            has_row_sequences: prefixes.iter().any(|(_, found)| !found.is_empty()),
+            used_prefix: prefixes.into_iter().flat_map(|(_, found)| found).next(),
         }
     }
 
@@ -268,9 +270,23 @@ impl Row {
         source::alias(&self.own).is_some_and(|alias| is_name(&alias))
     }
 
-    /// Returns the conflict if the row would take its ids from a fallback. It has the highest mark
-    /// that the row may have reached.
-    fn borrowing(&self, table: &Table, choice: &Choice) -> Option<NameConflict> {
+    /// Returns the reason, if any, why the row must have a sequence of its own.
+    fn no_fallback(&self, table: &Table, names: &Names) -> Option<NoFallback> {
+        // The row is hardly its table's only one, and a dump creates the table's sequence from
+        // `AUTO_INCREMENT`, which counts the rows.
+        if self.number.is_some_and(|number| number > 1) {
+            return Some(NoFallback::KeyAboveOne);
+        }
+        // The table has one counter per row, so the import has probably missed this one.
+        let prefix = names.used_prefix.as_ref()?;
+        Some(NoFallback::OtherRow(
+            table.first_with_prefix(prefix).cloned(),
+        ))
+    }
+
+    /// Returns the conflict if the row would take its ids from a fallback, but must not. It has the
+    /// highest mark that the row may have reached.
+    fn borrowing(&self, table: &Table, names: &Names, choice: &Choice) -> Option<NameConflict> {
         if self.is_own(&choice.name) {
             return None;
         }
@@ -278,6 +294,7 @@ impl Row {
         if table.get(&choice.name).is_some_and(|found| found.retired) {
             return None;
         }
+        let reason = self.no_fallback(table, names)?;
         let mut other = &choice.name;
         let mut mark = position(table, other);
         if let Some(floor) = &choice.floor
@@ -288,6 +305,7 @@ impl Row {
         }
         Some(NameConflict::RowWithoutSequence {
             name: self.own.clone(),
+            reason,
             other: other.clone(),
             mark,
         })
@@ -458,7 +476,7 @@ impl Service {
     }
 }
 
-/// Returns a conflict as an error, without a mark that the caller may not read.
+/// Returns a conflict as an error, without a mark or a row's name that the caller may not read.
 fn reject(
     context: RequestContext<'_>,
     choice: &Choice,
@@ -476,6 +494,17 @@ fn reject(
             .is_err()
     {
         *mark = None;
+    }
+    if let NameConflict::RowWithoutSequence {
+        reason: NoFallback::OtherRow(row),
+        ..
+    } = &mut conflict
+    {
+        row.take_if(|row| {
+            caller
+                .check_sequence(Permission::ReadSequence, row)
+                .is_err()
+        });
     }
     Err(Box::new(conflict).into())
 }

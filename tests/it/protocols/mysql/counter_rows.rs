@@ -37,7 +37,9 @@ async fn row_keeps_its_fallback_in_a_table_without_row_sequences_and_a_rule_crea
     server.cli("sequence retire gone").await;
 
     for (table, key, expected) in [
-        ("plain", "7", Ok(11)),
+        ("plain", "1", Ok(11)),
+        ("plain", "0", Ok(12)),
+        ("plain", "'01'", Ok(13)),
         ("counters", "'BARE'", Ok(21)),
         ("t", "'006'", Ok(31)),
         ("t", "7", Ok(1)),
@@ -53,30 +55,41 @@ async fn row_keeps_its_fallback_in_a_table_without_row_sequences_and_a_rule_crea
 }
 
 #[tokio::test]
-async fn row_without_a_sequence_fails_until_it_is_imported_if_another_row_has_one() {
-    let marks = "t,45 t:6,9 Acme,50 u,60 U:6,9 v,70 public.v:6,9 w,80 w:6,9";
+async fn row_without_a_sequence_fails_until_it_is_imported_unless_it_may_be_the_only_row() {
+    let marks = "t,45 t:6,9 Acme,50 u,60 U:6,9 v,70 public.v:6,9 w,80 w:6,9 x,90 y,100";
     let (server, mut client) = start(&[], marks).await;
     server.cli("sequence retire w:6").await;
 
-    for (table, key, own, other, mark) in [
-        ("t", "7", "t:7", "t", 45),
-        ("t", "'008'", "t:008", "t", 45),
-        ("t", "'ACME'", "t:acme", "Acme", 50),
-        ("u", "7", "u:7", "u", 60),
-        ("v", "7", "v:7", "v", 70),
-        ("w", "7", "w:7", "w", 80),
+    for (table, key, own, reason, other, mark) in [
+        ("t", "'ACME'", "t:acme", "t:6 counts", "Acme", 50),
+        ("t", "'00'", "t:00", "t:6 counts", "t", 45),
+        ("u", "1", "u:1", "U:6 counts", "u", 60),
+        ("v", "1", "v:1", "public.v:6 counts", "v", 70),
+        ("w", "1", "w:1", "w:6 counts", "w", 80),
+        ("x", "2", "x:2", "its key is above 1", "x", 90),
+        ("y", "'008'", "y:008", "its key is above 1", "y", 100),
     ] {
         let update = format!("UPDATE {table} SET n = LAST_INSERT_ID(n + 1) WHERE k = {key}");
 
         let error = client.insert_id(&update).await.unwrap_err();
 
         assert!(error.contains(&format!("row {own} has no")), "{error}");
+        assert!(error.contains(&format!("because {reason}")), "{error}");
         assert!(error.contains(&format!("{other} up to {mark};")), "{error}");
         let list = format!("sequence,at_least\n{own},{mark}");
         fs::write(server.path("own.csv"), list).unwrap();
         server.cli("sequence import own.csv").await;
         assert_eq!(client.insert_id(&update).await, Ok(mark + 1));
     }
+}
+
+#[tokio::test]
+async fn rule_does_not_restart_a_row_that_has_used_the_sequence_of_its_table() {
+    let (_server, mut client) = start(&[], "t,45").await;
+
+    let error = client.increment("7").await.unwrap_err();
+
+    assert!(error.contains("may have used t up to 45"), "{error}");
 }
 
 #[tokio::test]
@@ -152,10 +165,7 @@ async fn documented_separation_continues_a_row_above_all_its_ids_with_its_limit(
         .cli("sequence create orders --start 41 --column integer")
         .await;
     let update = "UPDATE orders SET n = LAST_INSERT_ID(n + 1) WHERE shop = 7";
-    let mut client = Client::login(&server).await;
-    for id in 41..=45 {
-        assert_eq!(client.insert_id(update).await, Ok(id));
-    }
+    server.cli("lease orders 5").await;
 
     let url = format!("http://{}", server.address("api"));
     let section = read_section("docs/reference/mysql.md", "Counter rows");
@@ -179,7 +189,7 @@ async fn node_warns_once_per_table_whose_rows_use_a_fallback() {
 
     for (table, condition, id) in [
         ("t", "WHERE k = 1", 41),
-        ("t", "WHERE k = 2", 42),
+        ("t", "WHERE k = 0", 42),
         ("shops", "WHERE k = 'Acme'", 51),
         ("own", "WHERE k = 7", 61),
         ("own", "WHERE k = '007'", 62),

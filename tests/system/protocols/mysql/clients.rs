@@ -70,6 +70,25 @@ async fn error_of(mut command: Command) -> String {
 }
 
 #[tokio::test]
+async fn error_of_a_row_names_another_row_only_if_the_token_may_read_it() {
+    let server = Server::start_secure(&[]).await;
+    server.cli("sequence create t").await;
+    server.cli("sequence create t:acme").await;
+    let update = "UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = 1";
+
+    for (name, scope, reason) in [
+        ("wide", "lease:t*", "t:acme counts as a row"),
+        ("narrow", "lease:t", "its table has sequences for rows"),
+    ] {
+        let token = server.create_token(name, &format!("--scope {scope}")).await;
+
+        let error = error_of(mariadb(&server, Some(&token), update)).await;
+
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn command_line_runs_flickrs_statements_on_a_shared_sequence() {
     let (plain, secure) = tokio::join!(Server::start(&[]), Server::start_secure(&[]));
     let token = secure.token("admin");

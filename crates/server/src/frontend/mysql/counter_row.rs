@@ -180,13 +180,14 @@ impl Increment {
         };
         let folded = text.to_ascii_lowercase();
         let own = format!("{table}:{folded}");
-        let mut names = match (key, key.integer()) {
-            // '007' may be the row 7 of an integer column, and that row may be the table's only one.
-            (_, Ok(number)) if !column.to_ascii_lowercase().contains("version") => {
+        let number = key.integer().ok();
+        let mut names = match (key, number) {
+            // '007' may be the row 7 of an integer column, and may have used the table's sequence.
+            (_, Some(number)) if !column.to_ascii_lowercase().contains("version") => {
                 vec![format!("{table}:{number}"), table.clone()]
             }
             // One character would be a stub.
-            (Value::Decimal(written) | Value::Text(written), Err(_)) if written.len() > 1 => {
+            (Value::Decimal(written) | Value::Text(written), None) if written.len() > 1 => {
                 vec![own.clone(), format!("{table}:{text}"), folded, text]
             }
             _ => {
@@ -216,6 +217,7 @@ impl Increment {
                 Value::Integer(_) | Value::Decimal(_) => KeyType::Number,
                 Value::Text(_) | Value::Null => KeyType::Text,
             },
+            number,
         }))
     }
 }

@@ -3,6 +3,8 @@
 //! They suggest no command. The fix depends on whether the names are one counter, which only the
 //! operator knows, and neither an advance nor a creation can be undone.
 
+use std::fmt;
+
 use highwater_common::sequence::SequenceName;
 
 /// The reason why a counter's sequence could repeat the counter's ids.
@@ -21,12 +23,13 @@ pub(crate) enum NameConflict {
         mark: Option<u64>,
     },
     #[error(
-        "the row {name} has no active sequence, although its table has sequences for rows, and it \
-         may have used {other}{}",
+        "the row {name} has no active sequence, and needs one because {reason}; it may have \
+         used {other}{}",
         up_to(*mark)
     )]
     RowWithoutSequence {
         name: SequenceName,
+        reason: NoFallback,
         other: SequenceName,
         /// `None` if the other sequence is unused, or the caller may not read it.
         mark: Option<u64>,
@@ -39,6 +42,24 @@ pub(crate) enum NameConflict {
     },
     #[error("this counter's sequence changed during the request")]
     Changed,
+}
+
+/// The reason why a MySQL row must not take its ids from a fallback.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum NoFallback {
+    KeyAboveOne,
+    /// Another row has a sequence. Its name is `None` if it is purged, or the caller may not read it.
+    OtherRow(Option<SequenceName>),
+}
+
+impl fmt::Display for NoFallback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::KeyAboveOne => f.write_str("its key is above 1"),
+            Self::OtherRow(Some(name)) => write!(f, "{name} counts as a row of its table"),
+            Self::OtherRow(None) => f.write_str("its table has sequences for rows"),
+        }
+    }
 }
 
 impl NameConflict {

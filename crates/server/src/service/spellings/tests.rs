@@ -10,7 +10,7 @@ use crate::table::{Command, GrantPart, ImportPart, NameRange, NamedSettings, Out
 
 /// A counter with all its sequences, and the ways in which clients write it. The first of several
 /// names is the own name of a row.
-const COUNTERS: [(&[&str], &[&[&str]]); 4] = [
+const COUNTERS: [(&[&str], &[&[&str]]); 6] = [
     (&["x1", "public.x1"], &[&["x1"], &["public.x1"]]),
     (
         &["t:k1", "t:K1", "k1", "K1"],
@@ -19,6 +19,8 @@ const COUNTERS: [(&[&str], &[&[&str]]); 4] = [
             &["t:k1", "t:k1", "t:K1", "k1", "K1"],
         ],
     ),
+    (&["t:1", "t", "public.t:1"], &[&["t:1", "t:1", "t"]]),
+    (&["t:01", "t:1", "t"], &[&["t:01", "t:1", "t"]]),
     (&["t:7", "t", "public.t:7"], &[&["t:7", "t:7", "t"]]),
     (&["t:07", "t:7", "t"], &[&["t:07", "t:7", "t"]]),
 ];
@@ -35,6 +37,7 @@ fn spellings(names: &[&str]) -> Spellings {
             fallbacks: fallbacks.iter().copied().map(name).collect(),
             prefix: Some(name("t:")),
             key_type: KeyType::Text,
+            number: own.strip_prefix("t:").and_then(|key| key.parse().ok()),
         }),
         _ => Spellings::Named(name(names[0])),
     }
@@ -226,10 +229,10 @@ impl Cluster {
 #[test]
 fn provisional_grant_is_rejected_after_a_purge_of_its_sequence() {
     let mut cluster = Cluster::default();
-    let row = spellings(&["t:7", "t:7", "t"]);
+    let row = spellings(&["t:1", "t:1", "t"]);
     cluster.create(name("t"));
     let (choice, _) = row.choose(&cluster.table, |_| false);
-    cluster.create(name("t:7"));
+    cluster.create(name("t:1"));
     let range = cluster.grant(name("t"), None).unwrap();
 
     cluster.step(&Step::Purge, 0, name("t"), row.clone());
@@ -241,7 +244,7 @@ fn provisional_grant_is_rejected_after_a_purge_of_its_sequence() {
 #[test]
 fn fallback_that_a_stale_table_chose_is_rejected_once_another_row_has_a_sequence() {
     let mut cluster = Cluster::default();
-    let row = spellings(&["t:7", "t:7", "t"]);
+    let row = spellings(&["t:1", "t:1", "t"]);
     cluster.grant(name("t"), Some(Settings::default()));
     let (choice, conflict) = row.choose(&cluster.table, |_| false);
     assert_eq!(conflict, None);
@@ -250,7 +253,8 @@ fn fallback_that_a_stale_table_chose_is_rejected_once_another_row_has_a_sequence
     let range = cluster.grant(name("t"), None).unwrap();
 
     let expected = NameConflict::RowWithoutSequence {
-        name: name("t:7"),
+        name: name("t:1"),
+        reason: NoFallback::OtherRow(Some(name("t:6"))),
         other: name("t"),
         mark: Some(2),
     };
