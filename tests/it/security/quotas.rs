@@ -199,6 +199,27 @@ async fn retry_of_a_granted_lease_pays_no_ids_at_any_node() {
 }
 
 #[tokio::test]
+async fn lease_that_the_node_rejects_spends_no_ids_of_its_token() {
+    let server = Server::start_with_tokens(&["--auto-create", "--quota=hot lease_max=1"]).await;
+    let url = format!("http://{}", server.address("api"));
+    let requests = [
+        ("/v1/sequences/hot/leases?count=60", ""),
+        ("/v1/leases", r#"[{"sequence":"hot","count":60}]"#),
+    ];
+
+    for (number, (path, body)) in (0..).zip(requests) {
+        let options = "--scope lease:* --ids-per-second 1";
+        let token = server.create_token(&format!("w{number}"), options).await;
+        quota_error(&send_with_token(&url, "POST", path, body, &token).await);
+
+        let whole_burst = "/v1/sequences/cold/leases?count=60";
+        let granted = send_with_token(&url, "POST", whole_burst, "", &token).await;
+
+        assert_eq!(granted.status, 201, "{path}: {}", granted.text);
+    }
+}
+
+#[tokio::test]
 async fn retry_above_the_quota_of_ids_counts_as_a_request() {
     let server = Server::start_with_tokens(&["--quota=p requests_per_second=1"]).await;
     server.cli("sequence create p").await;

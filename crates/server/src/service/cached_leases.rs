@@ -278,9 +278,7 @@ impl Service {
                 continue;
             }
             let name = &claim.total.sequence;
-            let pay = |values| {
-                caller.charge_discarded(values) && self.quotas.charge_discarded(name, values)
-            };
+            let pay = |values| self.charge_discarded(caller, name, values);
             let (sequence, reservable) = self
                 .consensus
                 .tables()

@@ -299,8 +299,8 @@ impl Service {
         refined.at(position)
     }
 
-    /// Charges leases to the caller's quota and to this node's quotas. The charge stands even if
-    /// the request then fails.
+    /// Charges leases to the caller's quota and to this node's quotas. If one of them rejects the
+    /// leases, none is charged for their values. Otherwise the charge stands even if they then fail.
     fn charge_quotas<'a>(
         &self,
         caller: &Caller,
@@ -309,7 +309,28 @@ impl Service {
     ) -> Result<(), Exceeded> {
         let by_token = caller.charge_ids(parts.clone(), urgency);
         by_token.map_err(Exceeded::Token)?;
-        self.quotas.charge(parts, urgency).map_err(Exceeded::Node)
+        self.quotas.charge(parts.clone(), urgency).map_err(|error| {
+            caller.refund_ids(parts);
+            Exceeded::Node(error)
+        })
+    }
+
+    /// Charges values that a request discards to the caller's quota and to this node's quotas.
+    /// Returns false, and charges none, if the values exceed one of them.
+    pub(super) fn charge_discarded(
+        &self,
+        caller: &Caller,
+        name: &SequenceName,
+        values: u64,
+    ) -> bool {
+        if !caller.charge_discarded(values) {
+            return false;
+        }
+        let is_charged = self.quotas.charge_discarded(name, values);
+        if !is_charged {
+            caller.refund_discarded(values);
+        }
+        is_charged
     }
 
     /// Grants one lease from a cached sequence's window, without a commit of its own. Falls back to

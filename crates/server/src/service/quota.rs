@@ -182,9 +182,13 @@ impl Quota {
 
     /// Undoes a successful [`Self::charge_ids`].
     pub(super) fn refund_ids(&self, counts: impl Iterator<Item = RangeCount>) {
+        self.refund(counts.map(|count| u64::from(count.get())).sum());
+    }
+
+    /// Returns values that were charged.
+    pub(super) fn refund(&self, values: u64) {
         if let Some(rate) = self.limits.ids_per_second {
-            let all = counts.map(|count| u64::from(count.get())).sum();
-            self.ids.release(all, rate);
+            self.ids.release(values, rate);
         }
     }
 
@@ -268,11 +272,18 @@ impl Quotas {
         Self(rules.iter().map(quota).collect())
     }
 
-    /// Charges discarded values to each quota that matches `sequence`. Returns false at the first
-    /// quota whose rate they exceed.
+    /// Charges discarded values to each quota that matches `sequence`. Returns false, and charges
+    /// none, if they exceed a rate.
     pub(super) fn charge_discarded(&self, sequence: &SequenceName, values: u64) -> bool {
-        let mut quotas = self.0.iter().filter(|(names, _)| names.leases(sequence));
-        quotas.all(|(_, quota)| quota.charge_discarded(values))
+        let matching = || self.0.iter().filter(|(names, _)| names.leases(sequence));
+        let Some(charged) = matching().position(|(_, quota)| !quota.charge_discarded(values))
+        else {
+            return true;
+        };
+        for (_, quota) in matching().take(charged) {
+            quota.refund(values);
+        }
+        false
     }
 
     /// Charges a request and its leases to each quota that matches their sequences. If a quota is

@@ -14,9 +14,8 @@ use crate::table::{Command, GrantParts, Outcome, RequestKey};
 /// The quota that has rejected a lease.
 #[derive(Debug)]
 pub(super) enum Exceeded {
-    /// Nothing was charged.
+    /// The node's quotas have not counted the request.
     Token(ServiceError),
-    /// The token was charged for the values.
     Node(QuotaError),
 }
 
@@ -39,12 +38,9 @@ impl Service {
         parts: &GrantParts,
         context: RequestContext<'_>,
     ) -> Result<Committed, ServiceError> {
-        if let Exceeded::Node(error) = &exceeded {
-            context.caller.refund_ids(parts.iter());
-            // A retry counts as a request.
-            if matches!(error, QuotaError::Requests { .. }) {
-                return Err(exceeded.into());
-            }
+        // A retry counts as a request.
+        if matches!(exceeded, Exceeded::Node(QuotaError::Requests { .. })) {
+            return Err(exceeded.into());
         }
         let Some(reply) = self.stored_reply(key, parts, context).await? else {
             return Err(exceeded.into());

@@ -394,15 +394,9 @@ impl Service {
         if self.no_op_outcome(&advance, context).await?.is_some() {
             return Ok(());
         }
-        if !is_admin {
-            // Both the token's quota and this node's quotas must cover the skipped window.
-            let window = found.settings.cache();
-            if !caller.charge_discarded(window) {
-                return Err(QuotaError::Window { window }.into());
-            }
-            if !self.quotas.charge_discarded(sequence, window) {
-                return Err(QuotaError::Window { window }.into());
-            }
+        let window = found.settings.cache();
+        if !is_admin && !self.charge_discarded(caller, sequence, window) {
+            return Err(QuotaError::Window { window }.into());
         }
         match self.submit(advance, context).await?.outcome {
             Outcome::Advanced { .. } => Ok(()),

@@ -148,6 +148,13 @@ impl Caller {
         credential.is_none_or(|credential| credential.quota().charge_discarded(values))
     }
 
+    /// Undoes a successful [`Self::charge_discarded`].
+    pub(super) fn refund_discarded(&self, values: u64) {
+        if let Some(credential) = &self.credential {
+            credential.quota().refund(values);
+        }
+    }
+
     /// Charges the leases' values to the token's quota.
     pub(super) fn charge_ids<'a>(
         &self,
