@@ -20,7 +20,7 @@ use crate::store::{RateTracker, Rates};
 use crate::table::{Sequence, Table};
 use crate::telemetry::events::{Event, Events};
 
-/// How many sequences of each kind in [`Overview::reported`] get their own metrics. The rest are
+/// How many sequences of each kind in [`Scan::selected`] get their own metrics. The rest are
 /// aggregated.
 /// Test: `overview_reports_the_fullest_sequences_and_counts_the_rest`.
 const REPORTED_MAX: usize = 25;
@@ -114,11 +114,9 @@ impl Headroom {
     }
 }
 
-/// The result of one scan of all sequences that are not retired.
+/// The current headroom of the sequences that a scan has selected, and the totals of the others.
 #[derive(Debug, Default)]
 pub(crate) struct Overview {
-    /// The sequences that are closest to exhaustion, the fullest, the busiest, and the time-based
-    /// ones that lead the clock most.
     pub(crate) reported: BTreeMap<SequenceName, Headroom>,
     /// The number of other sequences.
     pub(crate) others: usize,
@@ -126,7 +124,20 @@ pub(crate) struct Overview {
     pub(crate) others_ids_per_second: f64,
 }
 
-impl Overview {
+/// The result of one scan of all sequences that are not retired. It has no marks, because a cached
+/// mark would look like a rollback after a restart, when the scan can precede the last log entries.
+#[derive(Debug, Default)]
+struct Scan {
+    /// The sequences that are closest to exhaustion, the fullest, the busiest, and the time-based
+    /// ones that lead the clock most.
+    selected: BTreeSet<SequenceName>,
+    /// The number of all sequences.
+    count: usize,
+    /// The combined usage rate of all sequences.
+    ids_per_second: f64,
+}
+
+impl Scan {
     fn of(table: &Table, rates: Option<&Rates>, now_ms: u64) -> Self {
         let mut closest = Top::new(REPORTED_MAX);
         let mut fullest = Top::new(REPORTED_MAX);
@@ -152,40 +163,29 @@ impl Overview {
             .into_iter()
             .flat_map(Top::names)
             .chain(closest.names());
-        let reported = read_headroom(names, table, rates, now_ms);
+        Self {
+            selected: names.collect(),
+            count,
+            ids_per_second,
+        }
+    }
+
+    /// Reads the selected sequences that are still active in `table`.
+    fn overview(&self, table: &Table, rates: Option<&Rates>, now_ms: u64) -> Overview {
+        let active = self.selected.iter().filter_map(|name| {
+            let sequence = table.get(name).filter(|sequence| !sequence.retired)?;
+            Some((name.clone(), Headroom::of(name, &sequence, rates, now_ms)))
+        });
+        let reported: BTreeMap<_, _> = active.collect();
         let reported_rates = reported
             .values()
             .filter_map(|headroom| headroom.ids_per_second);
-        Self {
-            others: count - reported.len(),
-            others_ids_per_second: (ids_per_second - reported_rates.sum::<f64>()).max(0.0),
+        Overview {
+            others: self.count - self.selected.len(),
+            others_ids_per_second: (self.ids_per_second - reported_rates.sum::<f64>()).max(0.0),
             reported,
         }
     }
-
-    /// Returns the same selection with the values that `table` has now. A cached mark would look
-    /// like a rollback after a restart, when the scan can precede the last log entries.
-    fn refreshed(&self, table: &Table, rates: Option<&Rates>, now_ms: u64) -> Self {
-        Self {
-            reported: read_headroom(self.reported.keys().cloned(), table, rates, now_ms),
-            ..*self
-        }
-    }
-}
-
-/// Returns the headroom of each named sequence that exists and is not retired.
-fn read_headroom(
-    names: impl Iterator<Item = SequenceName>,
-    table: &Table,
-    rates: Option<&Rates>,
-    now_ms: u64,
-) -> BTreeMap<SequenceName, Headroom> {
-    let found = names.filter_map(|name| {
-        let sequence = table.get(&name).filter(|sequence| !sequence.retired)?;
-        let headroom = Headroom::of(&name, &sequence, rates, now_ms);
-        Some((name, headroom))
-    });
-    found.collect()
 }
 
 /// The names with the highest scores. Of equal scores, the earlier one stays.
@@ -224,12 +224,12 @@ impl<S: Ord> Top<S> {
 pub(crate) struct HeadroomMonitor {
     consensus: Consensus,
     rate_tracker: RateTracker,
-    last: Arc<Mutex<Option<CachedOverview>>>,
+    last: Arc<Mutex<Option<CachedScan>>>,
 }
 
 #[derive(Debug, Clone)]
-struct CachedOverview {
-    overview: Arc<Overview>,
+struct CachedScan {
+    scan: Arc<Scan>,
     until: Instant,
 }
 
@@ -253,30 +253,30 @@ impl HeadroomMonitor {
         let scan = self.scan().await;
         let table = self.consensus.tables().table();
         let now_ms = self.consensus.clock.estimate();
-        scan.refreshed(&table, self.rates().as_ref(), now_ms)
+        scan.overview(&table, self.rates().as_ref(), now_ms)
     }
 
     /// Returns the cached scan if it is still valid, and otherwise scans all sequences.
-    async fn scan(&self) -> Arc<Overview> {
+    async fn scan(&self) -> Arc<Scan> {
         let requested = Instant::now();
         // Concurrent callers wait here, and share one scan.
         let mut last = self.last.lock().await;
         if let Some(last) = last.clone().filter(|last| requested < last.until) {
-            return last.overview;
+            return last.scan;
         }
         let table = self.consensus.tables().table();
         let rates = self.rates();
         let started = Instant::now();
         let now_ms = self.consensus.clock.estimate();
-        let overview = host::blocking(move || Overview::of(&table, rates.as_ref(), now_ms)).await;
+        let scan = host::blocking(move || Scan::of(&table, rates.as_ref(), now_ms)).await;
         // The scan fails only during shutdown.
-        let overview = Arc::new(overview.unwrap_or_default());
-        let cached = CachedOverview {
-            overview: Arc::clone(&overview),
+        let scan = Arc::new(scan.unwrap_or_default());
+        let cached = CachedScan {
+            scan: Arc::clone(&scan),
             until: Instant::now() + started.elapsed() * SCAN_CACHE_FACTOR,
         };
         *last = Some(cached);
-        overview
+        scan
     }
 
     /// Warns of sequences that near exhaustion, have a usage spike or are ahead of cluster time.
@@ -460,7 +460,7 @@ mod tests {
             };
             table.restore(name.parse().unwrap(), sequence);
         }
-        let overview = Overview::of(&table, None, 0);
+        let overview = Scan::of(&table, None, 0).overview(&table, None, 0);
         let mut warned = BTreeSet::new();
 
         for (event, now_ms, expected) in [
@@ -488,7 +488,7 @@ mod tests {
         };
         table.restore("retired".parse().unwrap(), retired);
 
-        let overview = Overview::of(&table, None, 0);
+        let overview = Scan::of(&table, None, 0).overview(&table, None, 0);
 
         let reported = overview
             .reported
@@ -507,7 +507,7 @@ mod tests {
         let mut table = Table::default();
         table.restore(name("granting"), used(29));
         table.restore(name("retired"), used(50));
-        let scan = Overview::of(&table, None, 0);
+        let scan = Scan::of(&table, None, 0);
         let mut later = Table::default();
         later.restore(name("granting"), used(30));
         let retired = Sequence {
@@ -516,7 +516,7 @@ mod tests {
         };
         later.restore(name("retired"), retired);
 
-        let reported = scan.refreshed(&later, None, 0).reported;
+        let reported = scan.overview(&later, None, 0).reported;
 
         let marks = reported.iter().map(|(name, one)| (name.as_str(), one.high));
         assert_eq!(marks.collect::<Vec<_>>(), [("granting", Some(30))]);
@@ -543,7 +543,7 @@ mod tests {
         let name: SequenceName = "soon".parse().unwrap();
         table.restore(name.clone(), ending);
 
-        let overview = Overview::of(&table, None, 0);
+        let overview = Scan::of(&table, None, 0).overview(&table, None, 0);
 
         assert!(overview.reported.contains_key(&name));
     }
