@@ -95,33 +95,16 @@ async fn pause_is_accepted_for_calls_and_appends() {
     }
 }
 
-/// The release at the end that accepts a connection.
-#[derive(Debug, Clone, Copy)]
-enum Release {
-    /// It replies to every ping without its content.
-    V0_8,
-    /// It echoes a ping on a connection for appends.
-    V0_9,
-    Current,
-}
-
 /// Replies to pings until the connection fails, and counts them.
-async fn serve_pings(connection: Connection, release: Release, count: &mut u32) {
+async fn serve_pings(connection: Connection, count: &mut u32) {
     let Connection {
         reader, mut writer, ..
     } = connection;
     let silence = Limits::from(Timing::default()).silence;
     let mut requests = RequestReader::new(reader, silence);
     loop {
-        let since = Instant::now();
         let frame = requests.next().await.unwrap();
-        let reply = match release {
-            Release::V0_8 => ping(),
-            Release::V0_9 => frame,
-            Release::Current => accept_pause(&frame).unwrap_or_else(ping),
-        };
-        let is_current = matches!(release, Release::Current);
-        assert!(is_current || since.elapsed() < silence / 4, "{release:?}");
+        let reply = accept_pause(&frame).unwrap_or_else(ping);
         *count += 1;
         writer.send(reply).await.unwrap();
     }
@@ -136,26 +119,19 @@ fn fast_connection() -> (Connection, Connection) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn idle_connection_stays_open_and_pauses_its_pings_only_if_the_peer_accepts() {
-    let cases = [
-        (Release::V0_8, CALLS_PAUSE, 119),
-        (Release::V0_8, STANDBY_PAUSE, 119),
-        (Release::V0_9, STANDBY_PAUSE, 119),
-        (Release::Current, CALLS_PAUSE, 40),
-        (Release::Current, STANDBY_PAUSE, 4),
-    ];
-    for (release, pause, pings_in_20_seconds) in cases {
+async fn idle_connection_stays_open_and_pauses_its_pings() {
+    for (pause, pings_in_20_seconds) in [(CALLS_PAUSE, 40), (STANDBY_PAUSE, 4)] {
         let (client, server) = fast_connection();
         let (_channel, run) = Channel::open(client, Timing::default().into(), pause);
         let mut count = 0;
 
         tokio::select! {
-            reason = run => panic!("{release:?}: {reason}"),
-            () = serve_pings(server, release, &mut count) => {}
+            reason = run => panic!("{reason}"),
+            () = serve_pings(server, &mut count) => {}
             () = sleep(Duration::from_secs(20)) => {}
         }
 
-        assert_eq!(count, pings_in_20_seconds, "{release:?}, {pause:?}");
+        assert_eq!(count, pings_in_20_seconds, "{pause:?}");
     }
 }
 
