@@ -2,6 +2,7 @@
 //! conditions.
 
 use std::path::Path;
+use std::pin::Pin;
 
 use highwater::SequenceName;
 use highwater::chaos::{ClusterSize, HarnessError, LocalCluster, Program};
@@ -206,6 +207,27 @@ pub(crate) async fn wait_for_readyz(url: &str, status: u16, text: &str) {
             .ok_or(format!("{url} returned {}", output.text))
     })
     .await;
+}
+
+/// Returns the line of the node's metrics that has the index of its last log entry.
+pub(crate) async fn last_index(url: &str) -> String {
+    let metrics = send("GET", &format!("{url}/metrics"), "", &[]).await.text;
+    let mut lines = metrics.lines();
+    let line = lines.find(|line| line.starts_with("highwater_log_last_index"));
+    line.unwrap().to_owned()
+}
+
+/// Starts a request that cannot commit yet, and returns it once it is in the log of the idle leader
+/// at `url`. A short deadline would not get it there on a busy machine.
+pub(crate) async fn send_until_logged<F: Future>(url: &str, request: F) -> Pin<Box<F>> {
+    let before = last_index(url).await;
+    let mut request = Box::pin(request);
+    let is_logged = async || last_index(url).await != before;
+    tokio::select! {
+        _ = &mut request => panic!("the request has ended before it could commit"),
+        () = wait_until("the request is in the log", is_logged) => {}
+    }
+    request
 }
 
 /// Waits until every member has the last log entry. A grant alone guarantees only two of three.

@@ -345,8 +345,8 @@ async fn errors_match_golden() {
     let mut shell = Shell::start().await;
     let nobody = ClaimedPort::claim(1).unwrap().remove(0);
     let nobody = format!("http://{}", nobody.address());
-    let lease = |more: &str| format!("lease photos --timeout 50ms --url {nobody}{more}");
-    let wait = format!("wait --ready --timeout 50ms --url {nobody}");
+    let lease = |more: &str| format!("lease photos --timeout 1s --url {nobody}{more}");
+    let wait = format!("wait --ready --timeout 1s --url {nobody}");
     shell
         .masks
         .push((nobody.clone(), "http://127.0.0.1:NOBODY"));

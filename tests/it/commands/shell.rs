@@ -75,7 +75,7 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
     let urls = cluster.urls().join(",");
     let wait = |more: &[&str]| highwater(&[&["wait", "--ready", "--url", &urls], more].concat());
 
-    let nobody = wait(&["--timeout", "300ms"]);
+    let nobody = wait(&["--timeout", "1s"]);
     cluster.start(&[1]).unwrap();
     let alone = ["wait", "--ready", "--url", &cluster.urls()[0]];
     wait_for_log(&cluster, 1, "waiting for a member to form the cluster").await;
@@ -99,7 +99,7 @@ async fn wait_succeeds_when_ready_or_reports_what_is_missing() {
 
     assert_eq!((nobody.exit, nobody.out.as_str()), (8, ""));
     let (what, why) = nobody.err.split_once('\n').unwrap();
-    assert_eq!(what, "highwater: no node responded within 300ms");
+    assert_eq!(what, "highwater: no node responded within 1s");
     assert!(why.contains(" is unreachable: "), "{why}");
     assert_eq!(alone.exit, 7, "{}", alone.err);
     assert!(alone.err.contains(" returned starting: "), "{}", alone.err);
@@ -222,10 +222,7 @@ async fn color_is_used_only_on_terminal_unless_disabled() {
 #[tokio::test]
 async fn wait_updates_status_line_on_terminal() {
     let port = ClaimedPort::claim(1).unwrap().remove(0);
-    let wait = format!(
-        "wait --ready --timeout 300ms --url http://{}",
-        port.address()
-    );
+    let wait = format!("wait --ready --timeout 1s --url http://{}", port.address());
 
     let watched = run_on_terminal(&[&wait], &[]).await;
     let dumb = run_on_terminal(&[&wait], &[("TERM", "dumb")]).await;

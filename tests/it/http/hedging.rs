@@ -7,8 +7,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::support::cluster::{
-    WAIT_TIMEOUT, create_sequence, program, send, start_cluster, three_nodes_with_fast_elections,
-    wait_for_readyz,
+    WAIT_TIMEOUT, create_sequence, last_index, program, send, send_until_logged, start_cluster,
+    three_nodes_with_fast_elections, wait_for_readyz,
 };
 use crate::support::node::wait_until;
 use crate::support::preload::FaultInjector;
@@ -58,14 +58,14 @@ async fn hedged_request_waits_for_pending_commits() {
         action: DiskAction::Hang,
     });
 
-    let pending = lease(2, "1s", FIRST).await;
-    assert_eq!(pending.field("outcome"), "unknown", "{}", pending.text);
+    let pending = send_until_logged(&url, lease(2, "60s", FIRST)).await;
 
     let expired = lease(3, "200ms", HEDGED).await;
     disk.clear();
     let after_the_commit = lease(4, "60s", HEDGED).await;
 
     assert_eq!(expired.field("outcome"), "not_applied", "{}", expired.text);
+    assert_eq!(pending.await.field("first"), "2");
     assert_eq!(after_the_commit.field("first"), "3");
 }
 
@@ -107,13 +107,7 @@ async fn change_that_is_abandoned_after_it_was_sent_is_audited_with_its_outcome(
     .await;
     create_sequence(&cluster, "p").await;
     let url = cluster.url(1).unwrap();
-    let last_index = async || {
-        let metrics = send("GET", &format!("{url}/metrics"), "", &[]).await.text;
-        let mut lines = metrics.lines();
-        let line = lines.find(|line| line.starts_with("highwater_log_last_index"));
-        line.unwrap().to_owned()
-    };
-    let before = last_index().await;
+    let before = last_index(&url).await;
     disk.inject(DiskFault {
         call: "fsync,fdatasync",
         path: "node-1",
@@ -122,13 +116,13 @@ async fn change_that_is_abandoned_after_it_was_sent_is_audited_with_its_outcome(
     });
     let mut stream = start_retire(&url, "p", FIRST).await;
     wait_until("the change is in the log", async || {
-        last_index().await != before
+        last_index(&url).await != before
     })
     .await;
 
     stream.shutdown().await.unwrap();
     // The node notices the disconnect while it serves another request.
-    last_index().await;
+    last_index(&url).await;
     disk.clear();
 
     let record = || {

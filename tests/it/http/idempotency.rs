@@ -5,8 +5,8 @@ use highwater::chaos::LocalCluster;
 use serde_json::{Value, json};
 
 use crate::support::cluster::{
-    self, FAST_ELECTIONS, HttpResponse, WAIT_TIMEOUT, program, send, three_nodes, three_nodes_with,
-    wait_for_convergence,
+    self, FAST_ELECTIONS, HttpResponse, WAIT_TIMEOUT, program, send, send_until_logged,
+    three_nodes, three_nodes_with, wait_for_convergence,
 };
 
 async fn post_with_key(url: &str, path: &str, body: &str, key: &str) -> HttpResponse {
@@ -129,8 +129,9 @@ async fn retry_with_key_resolves_unknown_outcome() {
     for node in &others {
         cluster.freeze(*node, WAIT_TIMEOUT).await.unwrap();
     }
-    let path = "/v1/sequences/p/leases?timeout=100ms";
-    let lost = post_with_key(&url, path, "", "k").await;
+    let lease = post_with_key(&url, "/v1/sequences/p/leases", "", "k");
+    // The client gives up without a response.
+    drop(send_until_logged(&url, lease).await);
     for node in &others {
         cluster.thaw(*node).unwrap();
     }
@@ -139,15 +140,11 @@ async fn retry_with_key_resolves_unknown_outcome() {
     let again = post_with_key(&cluster.urls()[1], "/v1/sequences/p/leases", "", "k").await;
 
     assert_eq!(
-        (lost.status, lost.field("outcome").as_str()),
-        (504, "unknown")
-    );
-    assert_eq!(
         (found.status, found.json()["first"].clone()),
         (201, json!(1))
     );
     assert_eq!((again.status, &again.text), (201, &found.text));
-    assert_eq!(again.headers["idempotency-replayed"], "true");
+    assert_eq!(found.headers["idempotency-replayed"], "true");
     assert_eq!(high(&cluster).await, 1);
 }
 

@@ -502,7 +502,7 @@ async fn node_with_hung_disk_is_unready_and_exits_on_sigterm() {
     });
     let lost = send(
         "POST",
-        &format!("{url}/v1/sequences/p/leases?timeout=100ms"),
+        &format!("{url}/v1/sequences/p/leases?timeout=5s"),
         "",
         &[],
     )

@@ -189,6 +189,25 @@ async fn node_timeout_is_shorter_than_client_deadline() {
     assert!((500..2_000).contains(&millis), "{millis}");
 }
 
+/// Runs a call until each stub has a further request, and then skips to the call's deadline. On a
+/// busy machine, a short deadline could pass before the request is sent.
+async fn expire_after_arrival<T>(stubs: &[Stub], call: impl Future<Output = T>) -> T {
+    let before = Vec::from_iter(stubs.iter().map(|stub| stub.requests().len()));
+    let lacks_request = |(stub, before): (&Stub, &usize)| stub.requests().len() == *before;
+    let mut call = Box::pin(call);
+    while stubs.iter().zip(&before).any(lacks_request) {
+        let ended = tokio::time::timeout(Duration::from_millis(1), &mut call).await;
+        assert!(
+            ended.is_err(),
+            "the call has ended before it reached each stub"
+        );
+    }
+    tokio::time::pause();
+    let result = call.await;
+    tokio::time::resume();
+    result
+}
+
 /// Returns the `timeout` parameter of a request line, in milliseconds.
 fn timeout_ms(requests: &str) -> u64 {
     let millis = requests
@@ -446,13 +465,11 @@ async fn unanswered_lease_is_unknown_at_the_deadline() {
         Stub::start([Reply::Hang]).await,
         Stub::start([Reply::Hang]).await,
     ];
-    let client = Client::builder()
-        .nodes(stubs.iter().map(|stub| stub.address.to_string()))
-        .deadline(Duration::from_millis(400))
-        .build()
-        .unwrap();
+    let client = client_for(&stubs.each_ref());
 
-    let error = lease(&client).await.unwrap_err();
+    let error = expire_after_arrival(&stubs, lease(&client))
+        .await
+        .unwrap_err();
 
     assert_eq!(error.outcome(), ProblemOutcome::Unknown);
     let text = error.to_string();
@@ -467,7 +484,6 @@ async fn unanswered_lease_is_unknown_at_the_deadline() {
         ),
         "{text}"
     );
-    assert!(stubs.iter().all(|stub| !stub.requests().is_empty()));
 }
 
 #[tokio::test]
@@ -525,13 +541,13 @@ async fn refused_connection_is_reported_as_unavailable() {
 async fn retry_after_is_honored() {
     let wait = problem_reply(
         problem(503, "overloaded", ProblemOutcome::NotApplied),
-        "Retry-After: 1\r\n",
+        "Retry-After: 30\r\n",
     );
     let stub = Stub::start([wait, granted()]).await;
     let patient = client_for(&[&stub]);
     let hurried = Client::builder()
         .nodes([stub.address.to_string()])
-        .deadline(Duration::from_millis(500))
+        .deadline(Duration::from_secs(20))
         .build()
         .unwrap();
 
@@ -577,19 +593,15 @@ async fn idempotent_request_is_retried_on_another_node() {
 
 #[tokio::test]
 async fn lost_write_is_unknown_and_lost_read_is_not_applied() {
-    let stub = Stub::start([Reply::Close]).await;
-    let client = Client::builder()
-        .nodes([stub.address.to_string()])
-        .deadline(Duration::from_millis(100))
-        .build()
-        .unwrap();
+    let stubs = [Stub::start([Reply::Close]).await];
+    let client = client_for(&stubs.each_ref());
     let name = "photos".parse().unwrap();
 
-    let change = client.advance(&name, 9).await.unwrap_err();
-    let read = client.show_sequence(&name).await.unwrap_err();
+    let change = expire_after_arrival(&stubs, client.advance(&name, 9)).await;
+    let read = expire_after_arrival(&stubs, client.show_sequence(&name)).await;
 
-    assert_eq!(change.outcome(), ProblemOutcome::Unknown);
-    assert_eq!(read.outcome(), ProblemOutcome::NotApplied);
+    assert_eq!(change.unwrap_err().outcome(), ProblemOutcome::Unknown);
+    assert_eq!(read.unwrap_err().outcome(), ProblemOutcome::NotApplied);
 }
 
 #[tokio::test]
@@ -602,7 +614,7 @@ async fn oversized_response_is_rejected() {
     .await;
     let client = Client::builder()
         .nodes([stub.address.to_string()])
-        .deadline(Duration::from_millis(300))
+        .deadline(Duration::from_secs(2))
         .build()
         .unwrap();
 
@@ -777,22 +789,15 @@ async fn list_sends_prefix_page_and_consistency() {
 
 #[tokio::test]
 async fn dry_run_sets_its_flag_and_is_treated_as_a_read() {
-    let stub = Stub::start([Reply::Close]).await;
-    let client = Client::builder()
-        .nodes([stub.address.to_string()])
-        .deadline(Duration::from_millis(100))
-        .build()
-        .unwrap();
+    let stubs = [Stub::start([Reply::Close]).await];
+    let client = client_for(&stubs.each_ref());
     let name = "photos".parse().unwrap();
 
-    let error = client
-        .changes(Run::Dry)
-        .retire_sequence(&name)
-        .await
-        .unwrap_err();
+    let retire = client.changes(Run::Dry).retire_sequence(&name);
+    let error = expire_after_arrival(&stubs, retire).await.unwrap_err();
 
     assert_eq!(error.outcome(), ProblemOutcome::NotApplied);
-    let requests = stub.requests();
+    let requests = stubs[0].requests();
     let begin = "DELETE /v1/sequences/photos?dry_run=true&timeout=";
     assert!(requests[0].starts_with(begin), "{}", requests[0]);
 }
