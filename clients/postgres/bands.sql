@@ -40,9 +40,9 @@ BEGIN
 END $$;
 
 -- Returns whether a sequence supplies keys that accept the ids of a band. A migration can add a mark or a
--- constraint after it has created the table, so the trigger decides this.
+-- constraint after it has created the table, so the trigger decides this. OFFSET 0 makes each join an index lookup.
 CREATE OR REPLACE FUNCTION highwater.accepts_band(source regclass) RETURNS boolean
-LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+LANGUAGE plpgsql SET search_path FROM CURRENT SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     wide_types CONSTANT regtype[] := '{integer, bigint}';
     key record;
@@ -52,10 +52,11 @@ BEGIN
         WITH RECURSIVE keys (relation, attname) AS (
             SELECT relation::oid, attname FROM highwater.supplied_columns(source)
             UNION
-            SELECT inhrelid, attname FROM keys JOIN pg_inherits ON inhparent = relation)
-        SELECT relation, attnum, atttypid, relowner FROM keys
-        JOIN pg_attribute a ON (attrelid, a.attname) = (relation, keys.attname)
-        JOIN pg_class c ON c.oid = relation AND relpersistence <> 't'
+            SELECT inhrelid, attname FROM keys,
+                LATERAL (SELECT inhrelid FROM pg_inherits WHERE inhparent = relation OFFSET 0) AS children)
+        SELECT relation, attnum, atttypid, relowner FROM keys,
+            LATERAL (SELECT attnum, atttypid FROM pg_attribute WHERE (attrelid, attname) = (relation, keys.attname) OFFSET 0) AS a,
+            LATERAL (SELECT relowner FROM pg_class WHERE oid = relation AND relpersistence <> 't' OFFSET 0) AS c
     LOOP
         IF concat(obj_description(source, 'pg_class'), obj_description(key.relation, 'pg_class')) ~* 'highwater: *local' THEN
             RETURN false;
@@ -76,9 +77,12 @@ BEGIN
         THEN
             RETURN false;
         END IF;
-        IF EXISTS (SELECT FROM pg_constraint, unnest(conkey, confkey) AS pair (referring, referred), pg_attribute
-            WHERE (confrelid, referred) = (key.relation, key.attnum) AND (attrelid, attnum) = (conrelid, referring)
-                AND atttypid <> ALL (wide_types))
+        -- No index has the table that a foreign key refers to, but the foreign key depends on its columns.
+        IF EXISTS (SELECT FROM pg_constraint c, unnest(conkey, confkey) AS pair (referring, referred),
+                LATERAL (SELECT atttypid FROM pg_attribute WHERE (attrelid, attnum) = (conrelid, referring) OFFSET 0) AS a
+            WHERE (confrelid, referred) = (key.relation, key.attnum) AND atttypid <> ALL (wide_types)
+                AND c.oid = ANY (ARRAY(SELECT objid FROM pg_depend
+                    WHERE (refclassid, refobjid, refobjsubid) = ('pg_class'::regclass, key.relation, key.attnum))))
         THEN
             RETURN false;
         END IF;
@@ -132,7 +136,12 @@ BEGIN
     FOR s IN SELECT * FROM highwater.sequences_below_band(coalesce(pg_partition_root(TG_RELID), TG_RELID)) LOOP
         -- A cap of `convert` is above the bands, but a migration may have set a lower maximum.
         CONTINUE WHEN s.seqmax < 1000000;
-        CONTINUE WHEN NOT highwater.accepts_band(s.seqrelid);
+        -- Such a sequence stays below the band, so the session remembers the result for its later inserts.
+        CONTINUE WHEN highwater.parameter('highwater.no_band_' || s.seqrelid) IS NOT NULL;
+        IF NOT highwater.accepts_band(s.seqrelid) THEN
+            PERFORM set_config('highwater.no_band_' || s.seqrelid, 'on', false);
+            CONTINUE;
+        END IF;
         BEGIN
             -- A second session must not set the sequence back. The error releases the lock, as for a buffer.
             PERFORM highwater.lock_buffer('band ' || s.seqrelid);
@@ -192,11 +201,15 @@ BEGIN
         AND highwater.accepts_band(source);
 END $$;
 
--- Lists the triggers that have no further use, and that the current role can drop.
+-- Lists the triggers that have no further use, and that the current role can drop. A key that is already in its
+-- band keeps the trigger, because TRUNCATE can restart its sequence.
 CREATE OR REPLACE FUNCTION highwater.unused_band_triggers() RETURNS TABLE (relation regclass, trigger_name name)
 LANGUAGE sql SET search_path FROM CURRENT AS $$
     WITH triggers AS MATERIALIZED (
         SELECT tgrelid, tgname FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
         WHERE tgfoid = 'highwater.enter_band'::regproc AND pg_has_role(relowner, 'USAGE'))
-    SELECT tgrelid::regclass, tgname FROM triggers WHERE highwater.band() IS NULL OR NOT highwater.has_new_key(tgrelid)
+    SELECT tgrelid::regclass, tgname FROM triggers WHERE highwater.band() IS NULL OR NOT EXISTS (
+        SELECT FROM highwater.keys(ARRAY[coalesce(pg_partition_root(tgrelid)::oid, tgrelid)]) AS k
+        WHERE CASE WHEN k ->> 'source' = 'local' AND (k -> 'sequence_min')::bigint <= 1 AND (k -> 'sequence_max')::bigint >= 1000000
+            THEN highwater.accepts_band((k ->> 'sequence_oid')::oid) END)
 $$;

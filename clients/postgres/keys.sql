@@ -44,7 +44,7 @@ WITH columns AS MATERIALIZED (
         OR attinhcount = 0 AND (primary_key_columns = 1 OR primary_key_columns > 1 AND expression ~ '\w\(')
         OR concat_ws('.', names[1], names[2], attname) IN (SELECT unnest($2::text[]))
         -- A framework names a sequence after its column, also in a composite key.
-        OR attinhcount = 0 AND expression IS NULL
+        OR $1::oid[] IS NULL AND attinhcount = 0 AND expression IS NULL
             AND lower(concat_ws('_', relname, attname, 'seq')) IN (SELECT lower(s.relname) FROM pg_class s WHERE s.relkind = 'S')
 ), all_keys AS MATERIALIZED (
     SELECT *, coalesce(source, late_sequence, CASE WHEN expression ~ '\w\(' IS NOT TRUE THEN owned_sequence END) AS sequence_id

@@ -71,14 +71,18 @@ pub(super) fn install_native() -> String {
 
 /// Returns the statements that create or upgrade all routines.
 pub(super) fn install() -> String {
-    let keys = literal(expand(KEYS).replace("$2::", "'{}'::"));
+    // The function always gets a list of tables. Its one plan can use indexes only if it knows that.
+    let keys = (expand(KEYS).replace("$1::oid[] IS NULL", "false")).replace("$2::", "'{}'::");
+    // Planning takes longer than the query, and only PL/pgSQL keeps a plan.
+    let keys = literal(format_args!("BEGIN RETURN QUERY\n{keys}; END"));
     let guard = expand(GUARD);
     format!(
         "SELECT pg_advisory_xact_lock(hashtextextended('highwater install', 0));
          SET LOCAL highwater.converting = '{RELEASE}';
          {FUNCTION}\n{SWITCH_RULES}\n{SEQUENCES}\n{CONVERT}
          CREATE OR REPLACE FUNCTION highwater.keys(oid[]) RETURNS SETOF jsonb
-         LANGUAGE sql STABLE SET search_path FROM CURRENT SET jit = off AS {keys};
+         LANGUAGE plpgsql STABLE SET search_path FROM CURRENT SET jit = off
+         SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS {keys};
          {BANDS}
 {guard}
          CALL highwater.restore_objects();

@@ -1,8 +1,9 @@
-"""Measures the cost of a shard's guard, for docs/reference/benchmarks.md.
+"""Measures the cost of a shard's guard and of its bands, for docs/reference/benchmarks.md.
 
 Usage: target/tools/python/bin/python3 tests/system/postgres/guard_cost.py BINARY
 """
 
+import itertools
 import os
 import statistics
 import sys
@@ -13,9 +14,19 @@ ROOT = Path(__file__).resolve().parents[3]
 TABLES = 1_500
 ROUNDS = 15
 REPEATS = 40
+NUMBERS = itertools.count(1)
+NEW_TABLES = """
+    CREATE TABLE banded (id bigserial PRIMARY KEY);
+    CREATE TABLE marked (id bigserial PRIMARY KEY); COMMENT ON TABLE marked IS 'highwater: local';
+    CREATE TABLE checked (id bigserial PRIMARY KEY CHECK (id > 0))"""
+# Each run replaces {} with a new number.
 STATEMENTS = {
-    "CREATE TEMP TABLE": "CREATE TEMP TABLE wanted (photo bigint) ON COMMIT DROP",
-    "ALTER TABLE": "ALTER TABLE photos ALTER title SET DEFAULT ''",
+    "`CREATE TEMP TABLE`": "CREATE TEMP TABLE wanted (photo bigint) ON COMMIT DROP",
+    "`ALTER TABLE`": "ALTER TABLE photos ALTER title SET DEFAULT ''",
+    "`INSERT` into a new table with a band": "INSERT INTO banded DEFAULT VALUES",
+    "`INSERT` into a new table that is marked as local": "INSERT INTO marked DEFAULT VALUES",
+    "`INSERT` into a new table whose key has a `CHECK`": "INSERT INTO checked DEFAULT VALUES",
+    "`CREATE TABLE` with a `bigserial` key": "CREATE TABLE albums{} (id bigserial PRIMARY KEY, year integer)",
 }
 
 
@@ -24,7 +35,7 @@ def cpu_ms(connection: Any, statement: str) -> float:
     counters = Path(f"/proc/{connection.info.backend_pid}/schedstat")
     before_ns = int(counters.read_text().split()[0])
     for _ in range(REPEATS):
-        connection.execute(statement, prepare=False)
+        connection.execute(statement.format(next(NUMBERS)), prepare=False)
     return (int(counters.read_text().split()[0]) - before_ns) / REPEATS / 1e6
 
 
@@ -44,12 +55,16 @@ def measure(case: Any) -> None:
     for number in range(1, TABLES):
         plain.execute(f"CREATE TABLE photos{number} (LIKE photos INCLUDING DEFAULTS)")
         shard.execute(f"CREATE TABLE photos{number} (LIKE photos INCLUDING DEFAULTS)")
+    # The session that creates a table is exempt from its band.
+    for name in "plain", "shard1":
+        with server.connect(database=name) as migrator:
+            migrator.execute(f"{NEW_TABLES}; ANALYZE")
 
     print(f"PostgreSQL {plain.info.parameter_status('server_version')}, {TABLES:,} tables, ms of CPU")
     for name, statement in STATEMENTS.items():
         rounds = [(cpu_ms(plain, statement), cpu_ms(shard, statement)) for _ in range(ROUNDS)]
-        without, guarded = (round(statistics.median(times), 2) for times in zip(*rounds))
-        print(f"| `{name}` | {without:.2f} | {guarded:.2f} | {guarded / without:.1f} |")
+        without, guarded = (float(f"{statistics.median(times):.2g}") for times in zip(*rounds))
+        print(f"| {name} | {without:g} | {guarded:g} | {guarded / without:.1f} |")
 
 
 def main() -> None:

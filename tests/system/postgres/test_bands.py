@@ -16,6 +16,8 @@ from tools import run
 
 FIRST_BAND = 100_000
 TRIGGERS = "SELECT count(*) FROM pg_trigger WHERE NOT tgisinternal"
+CATALOG_SCANS = """SELECT sum(pg_stat_get_xact_numscans(oid)) FROM unnest('{pg_class, pg_attribute, pg_depend, pg_constraint,
+    pg_depend_reference_index, pg_constraint_conrelid_contypid_conname_index, pg_description_o_c_o_index}'::regclass[]) AS oid"""
 NOTES = "CREATE TABLE notes (id serial PRIMARY KEY)"
 INSERT = "INSERT INTO notes DEFAULT VALUES RETURNING id"
 SEED = "INSERT INTO notes DEFAULT VALUES"
@@ -142,6 +144,26 @@ class Events(Shards):
             with self.subTest(name):
                 self.use_schema(f"exempt {name}")
                 self.assertEqual(int(self.migrate_and_insert(migration)), 1)
+
+    def test_later_inserts_into_an_exempt_table_read_no_more_of_the_catalog_than_those_in_a_band(self):
+        def catalog_scans(name, migration):
+            self.use_schema(f"scans {name}")
+            self.session().execute(migration)
+            with self.session() as app, app.transaction():
+                app.execute(f"{SEED}; {CATALOG_SCANS}; {SEED}")
+                before = value(app, CATALOG_SCANS)
+                app.execute(SEED)
+                return value(app, CATALOG_SCANS) - before
+
+        in_band = catalog_scans("band", NOTES)
+        for name in "narrowed", "narrow foreign key", "range partitions", "marked table", "marked sequence":
+            with self.subTest(name):
+                self.assertLessEqual(catalog_scans(name, EXEMPT[name]), in_band)
+
+    def test_new_session_enters_the_band_once_the_mark_is_removed(self):
+        self.assertEqual(self.migrate_and_insert(EXEMPT["marked table"]), 1)
+
+        self.assert_in_band(self.first, self.migrate_and_insert("COMMENT ON TABLE notes IS NULL"))
 
     def test_guard_warns_about_repeated_ids_only_for_a_key_without_a_band(self):
         repeats = ", so shards will repeat its ids"
@@ -376,6 +398,20 @@ class Commands(Shards):
 
         for shard in shards:
             self.assert_in_band(shard, shard.insert("notes"))
+
+    def test_skipped_table_keeps_its_trigger_only_while_it_can_get_a_band(self):
+        first, _ = shards = self.convert_shards()
+        self.migrate(shards, f"{NOTES}; CREATE TABLE checked (id serial CONSTRAINT positive CHECK (id > 0))")
+        self.migrate(shards, "CREATE TABLE low (id serial); ALTER SEQUENCE low_id_seq MAXVALUE 9999")
+        self.migrate(shards, "CREATE TABLE marked (id serial); COMMENT ON TABLE marked IS 'highwater: local'")
+        first.insert("notes")
+
+        self.convert(*shards, "--skip", "notes", "--skip", "checked", "--skip", "low")
+
+        for shard in shards:
+            self.assertEqual(shard.value(TRIGGERS.replace("count(*)", "array_agg(tgrelid::regclass::text)")), ["notes"])
+        first.run("ALTER TABLE checked DROP CONSTRAINT positive")
+        self.assert_in_band(first, first.insert("checked"))
 
     def test_run_that_leaves_a_new_table_local_takes_the_band_of_a_copy(self):
         shards = self.convert_shards()
