@@ -376,7 +376,7 @@ END $$;
 --   new `last`. It writes `counter` and `last` in either order, and then `ticket`. Ranges ascend, so a
 --   caller with the ticket of a later range finds `counter` above its `last`. It drops that ticket, even
 --   if the two seals happen to be equal. Ranges descend in one case, which only the seals protect: a
---   slow refill begins in a buffer without ranges, which then gets later ones and loses them again.
+--   restore lowers `last` in a buffer without ranges, during a slow refill.
 -- * Cancellation. A range is removed from its old place before it is written to the new one, and its
 --   seal is written last. A change that stops halfway only loses ids.
 -- * Copies and restores. A value from another database fails the test, whichever other registers have
@@ -385,10 +385,12 @@ END $$;
 --   breaks the seal of an id, and removes ids from a count. A rollback of ALTER SEQUENCE also undoes the
 --   transaction's later changes to that register. Unless the transaction has altered `ticket` too, that
 --   earlier value can pass the test and repeat ids, as it would in a serial.
--- * Lost grants. A range below the buffer's ids proves that the cluster grants ids again. A higher range may
---   belong to another shard, so the buffer stops: it keeps its ids, but stores no range until the recovery of
---   `highwater postgres convert`. The stop has no seal, so it outlasts a discard and a restart, and a copy
---   inherits it. A lease from before a discard stops nothing, because the recovery may have run since.
+-- * Lost grants. A range below the ids that the buffer had before the lease proves that the cluster grants
+--   ids again. `last` counts without its seal, because it is a granted id in every copy, and a margin only
+--   lowers that id. A higher range may belong to another shard, so the buffer stops: it keeps its ids, but
+--   stores no range until the recovery of `highwater postgres convert`. The stop has no seal either, so
+--   both outlast a discard and a restart, and a copy inherits them. A lease from before a discard stops
+--   nothing, because the recovery may have run since.
 -- * Upgrades. A running function of release 0.7.0 takes the ids from `counter` up to `last`, so `last`
 --   is negative. It can also take the first id of the spare range, which it then removes.
 --
@@ -495,7 +497,7 @@ IF to_regtype('highwater.buffer') IS NULL THEN
         is_own boolean,         -- Whether the stamp is valid. If not, the fields below have no meaning.
         is_due boolean,         -- Whether the time of the review has come.
         latest_id bigint,       -- -1 if there is no current range.
-        highest_id bigint,      -- The last id of both ranges, or -1 if neither exists.
+        highest_id bigint,      -- The last id of the spare range, or else of the latest current one, or -1.
         current_ids bigint,
         spare_ids bigint,
         used_ids bigint,        -- Since the measurement of demand began.
@@ -544,7 +546,8 @@ BEGIN
     END IF;
     b.is_due := NOT highwater.is_before_review(stamp);
 
-    b.highest_id := -1;
+    -- The value -1 is that of a new register.
+    b.highest_id := CASE WHEN last_id > 1 THEN last_id ELSE -1 END;
     b.latest_id := -1;
     b.current_ids := 0;
     -- Callers advance the ticket beyond the end of its range too.
@@ -1130,7 +1133,11 @@ DECLARE
 BEGIN
     CALL highwater.hasten_review(sequence_name, 0);
     reviewed := highwater.review(sequence_name, takes_id => false);
+    -- A stopped buffer is a failure even if it needs no refill.
+    PERFORM highwater.require_running(sequence_name);
     RETURN highwater.top_up(sequence_name, reviewed.b, highwater.with_headroom(reviewed.target), may_pause);
+EXCEPTION WHEN object_not_in_prerequisite_state THEN
+    RETURN format('cannot lease ids of "%s" from Highwater: %s', sequence_name, SQLERRM);
 END $$;
 
 ----------------------------------------------------------------------------------------------------

@@ -25,6 +25,11 @@ WITH sequences AS MATERIALIZED (
     -- A default such as nextval('name'::text) resolves its sequence at each call.
     SELECT d.tableoid, d.oid, NULL, regexp_replace(pg_get_expr(adbin, adrelid), $re$nextval\('([^']|'')*'::regclass\)$re$, '', 'g')
     FROM pg_attrdef d
+    UNION ALL
+    -- A view or a rule that calls currval(text), which `convert` installs, does so too.
+    SELECT r.tableoid, r.oid, NULL, pg_get_ruledef(r.oid) FROM pg_rewrite r WHERE r.oid IN (
+        SELECT objid FROM pg_depend JOIN pg_proc p ON p.oid = refobjid AND proname = 'currval'
+        WHERE (classid, refclassid) = ('pg_rewrite'::regclass, 'pg_proc'::regclass))
 ), code AS MATERIALIZED (
     SELECT classid, objid, triggered_table,
         regexp_replace(lower(source), $re$--[^\n]*|/\*([^*]|\*+[^*/])*\*+/|highwater\.next_id\s*\([^)]*\)$re$, '', 'g') AS source

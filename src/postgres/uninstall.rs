@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::postgres::decide::range_size::WIDE_RANGE_IDS;
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::{End, Shard, each};
+use crate::postgres::shard::{End, Shard, currval, each};
 use crate::postgres::sql;
 use crate::postgres::state::keys::Source;
 use crate::postgres::state::survey::Survey;
@@ -34,6 +34,7 @@ pub(crate) async fn require_unused(shards: &[Shard], surveys: &[Survey]) -> Resu
                 let what = format!("{object} needs the schema highwater");
                 Finding::new(what, "change or drop that object first")
             }));
+            obstacles.extend(currval::dependents(shard).await?);
         }
         Ok(Vec::from_iter(
             obstacles.into_iter().map(|it| it.on(&survey.shard)),
@@ -81,6 +82,7 @@ pub(crate) async fn run(shards: &[Shard], surveys: &[Survey]) -> Result<BTreeSet
         let tokens: Vec<String> = shard.read(TOKEN_NAMES).await?;
         let unlink = format!("{}; {DROP_FUNCTION}", sql::UNLINK);
         shard.execute(&unlink, End::Commit).await?;
+        currval::drop_all(shard).await?;
         let sequences: Vec<String> = shard.read(SEQUENCES).await?;
         for batch in sequences.chunks(SEQUENCES_PER_TRANSACTION) {
             let drop = format!("DROP SEQUENCE {} CASCADE", batch.join(", "));

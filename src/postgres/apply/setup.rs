@@ -1,17 +1,19 @@
 //! Installs what all sequences of a shard need: the routines, the link, the grants, the guard and
 //! the buffers.
 
+use std::collections::BTreeSet;
+
 use crate::postgres::apply::bands;
 use crate::postgres::decide::decision::PlannedSequence;
+use crate::postgres::decide::group::Part;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::comparison::StaleCap;
 use crate::postgres::plan::{Options, Plan};
 use crate::postgres::read::installation;
-use crate::postgres::shard::buffer;
 use crate::postgres::shard::link::Linker;
 use crate::postgres::shard::locks::Ddl;
 use crate::postgres::shard::roles::Tables;
-use crate::postgres::shard::{End, Shard, Transaction, each};
+use crate::postgres::shard::{End, Shard, Transaction, buffer, currval, each};
 use crate::postgres::sql::{self, RELEASE};
 use crate::postgres::state::record::ShardRecord;
 use crate::postgres::state::survey::Survey;
@@ -19,6 +21,11 @@ use crate::postgres::state::survey::Survey;
 /// The number of buffers that one transaction creates. It locks each of their registers, and it
 /// rewrites the settings of all buffers.
 const BUFFERS_PER_TRANSACTION: usize = 50;
+
+/// Makes the buffers forget their latest ranges. A detached copy has those of its original, and may
+/// join a cluster with lower marks.
+const FORGET_RANGES: &str =
+    "SELECT highwater.store(name, 'last', -1) FROM jsonb_object_keys(highwater.settings()) AS name";
 
 /// Sets up each shard in one transaction. Returns the warnings.
 pub(super) async fn set_up_shards(
@@ -30,7 +37,7 @@ pub(super) async fn set_up_shards(
         plan.shards.iter().zip(plan.surveys),
         async |(shard, survey)| {
             let work = async |transaction: Transaction<'_>| {
-                let warnings = set_up(transaction, plan, linker).await?;
+                let warnings = set_up(transaction, survey, plan, linker).await?;
                 write_records(transaction, survey, plan, options).await?;
                 Ok(warnings)
             };
@@ -50,6 +57,7 @@ pub(super) fn gets_all_routines(plan: &Plan<'_>, shard: &Shard) -> bool {
 
 async fn set_up(
     transaction: Transaction<'_>,
+    survey: &Survey,
     plan: &Plan<'_>,
     linker: &Linker<'_>,
 ) -> Result<Vec<Finding>, Error> {
@@ -81,6 +89,10 @@ async fn set_up(
 
     let tables = Tables::planned(sequences, shard);
     let mut warnings = linker.link(transaction, &tables.sequences()).await?;
+    if shard.setup.has_stand_in {
+        transaction.execute(FORGET_RANGES).await?;
+    }
+    currval::create(transaction, &schemas_with_buffers(survey, plan)).await?;
     if plan.new_server.is_some() {
         tables.grant(transaction).await?;
         tables.verify(transaction).await?;
@@ -98,6 +110,17 @@ async fn set_up(
         warnings.push(Finding::new(what, hint).on(shard));
     }
     Ok(warnings)
+}
+
+/// Returns the schemas of the keys that have no sequence of their own after this run.
+fn schemas_with_buffers<'a>(survey: &'a Survey, plan: &Plan<'a>) -> BTreeSet<&'a str> {
+    let sequences = plan.comparison.sequences.iter();
+    let (native, buffered): (Vec<_>, Vec<_>) = sequences.partition(|it| it.decision.is_native());
+    let native: BTreeSet<_> = native.iter().map(|it| it.group.name.as_str()).collect();
+    let kept = (survey.converted()).filter(|(_, name)| !native.contains(name));
+    let parts = (buffered.iter()).filter_map(|it| it.group.part(&survey.shard));
+    let keys = kept.map(|(key, _)| key).chain(parts.flat_map(Part::keys));
+    keys.map(|key| key.schema.as_str()).collect()
 }
 
 /// Writes the shard's own record, and removes each key that is no longer converted from the others.

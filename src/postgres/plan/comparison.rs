@@ -142,6 +142,11 @@ impl<'a> Comparison<'a> {
         if setup.server.is_none() && survey.linked_keys().next().is_some() {
             differ("the foreign server highwater is missing");
         }
+        for schema in &survey.installation.schemas_without_currval {
+            let what = format!("the function {schema}.currval(text) is missing or not executable");
+            let finding = Finding::new(what, CONVERT_HINT).caused_by("missing currval", schema);
+            self.differences.push(finding.on(shard));
+        }
     }
 
     /// Requires that a key's sequence is converted, marked as local, or skipped for a known reason.

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 
 use crate::postgres::error::Error;
-use crate::postgres::shard::{Shard, Transaction};
+use crate::postgres::shard::{Shard, Transaction, currval};
 use crate::postgres::sql::{self, RELEASE};
 use crate::postgres::state::installation::{Installation, release_numbers};
+use crate::postgres::state::keys::{Key, Source};
 use crate::postgres::state::record::ShardRecord;
 
 #[derive(Debug, Deserialize)]
@@ -40,14 +41,25 @@ struct Register {
 }
 
 impl Installation {
-    /// Compares the routines and the shared registers.
-    pub(crate) async fn read(shard: &Shard, record: Option<&ShardRecord>) -> Result<Self, Error> {
+    /// Compares the routines that a shard with these keys needs.
+    pub(crate) async fn read(
+        shard: &Shard,
+        record: Option<&ShardRecord>,
+        keys: &[Key],
+    ) -> Result<Self, Error> {
         let routines: Vec<Routine> = shard.read(&sql::routines()).await?;
         let mut installation = Self::default();
         if let Some(record) = record {
             installation.damaged = differing_routines(record, &routines, shard.setup.release());
         } else if shard.setup.needs_record {
             installation.damaged.push("record_of_shard()".to_owned());
+        }
+        // `check` only warns about the routines of an earlier release.
+        if record.is_some_and(|it| it.release == RELEASE) {
+            let converted =
+                (keys.iter()).filter(|key| matches!(key.source, Source::Highwater { .. }));
+            let schemas = converted.map(|key| key.schema.as_str()).collect();
+            installation.schemas_without_currval = currval::missing(shard, &schemas).await?;
         }
         Ok(installation)
     }

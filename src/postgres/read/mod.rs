@@ -86,7 +86,7 @@ async fn survey_with(
     expected.extend(Records::expected_keys([&records]));
     let mut keys = shard.read(&sql::keys(expected.keys())).await?;
     columns::describe(shard, &mut keys).await?;
-    let mut installation = Installation::read(shard, records.shard.as_ref()).await?;
+    let mut installation = Installation::read(shard, records.shard.as_ref(), &keys).await?;
     let modes = buffer::read_modes(shard, &records).await?;
     installation.read_registers(shard, modes.keys()).await?;
     let mut survey = Survey {

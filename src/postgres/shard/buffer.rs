@@ -86,7 +86,8 @@ pub(crate) async fn read(
     let mut intact: Vec<_> = buffers.values_mut().filter(|it| it.is_intact).collect();
     for batch in intact.chunks_mut(BATCH) {
         let query = format!(
-            "SELECT json_build_array(ids_left, seconds_left::numeric, is_own AND highest_id >= 0, {IS_STOPPED})
+            "SELECT json_build_array(ids_left, seconds_left::numeric,
+                 is_own AND (latest_id >= 0 OR spare_ids > 0), {IS_STOPPED})
              FROM unnest({}) WITH ORDINALITY AS names (name, position),
                  highwater.reserves(name), highwater.read_buffer(name) ORDER BY position",
             array(batch.iter().map(|it| &it.sequence))

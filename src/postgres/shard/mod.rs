@@ -4,6 +4,7 @@
 //! pooler may stand between, and the settings of the role or the database have no effect.
 
 pub(crate) mod buffer;
+pub(crate) mod currval;
 pub(crate) mod exclusion;
 pub(crate) mod link;
 pub(crate) mod locks;

@@ -75,6 +75,8 @@ LOWER_LEASE_STORED = Bug(REPEATED, ("IF granted.first_id <= earlier.highest_id T
 
 # Lost grants
 
+LAST_FORGOTTEN = Bug(REPEATED, ("CASE WHEN last_id > 1 THEN last_id ELSE -1 END", "-1"))
+LAST_READ_AFTER_LEASE = Bug(STOPPED, ("IF granted.first_id <= earlier.highest_id", "IF granted.first_id <= b.highest_id"))
 STOP_NOT_STORED = Bug(UNGRANTED, ("-greatest(abs(highwater.load(sequence_name, 'spare_first')), 2)", "0"))
 STOP_IGNORED_AFTER_LEASE = Bug(UNGRANTED, remove(REQUIRE_RUNNING, before="    IF granted.size > 1"))
 STOP_IGNORES_DISCARD = Bug(

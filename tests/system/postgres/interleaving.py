@@ -31,7 +31,7 @@ DISCARDED = "an id outlives its discard"
 DESCENDING = "a lower range follows a higher one"
 WAITING = "an insert waits for the lock"
 WASTED = "the reserve is dropped"
-STOPPED = "a buffer stops after its recovery"
+STOPPED = "a buffer stops although the cluster grants new ids"
 EXHAUSTED = "a register looks almost exhausted"
 OVERFLOW = "a function of release 0.7.0 overflows"
 

@@ -103,8 +103,12 @@ postgres_tests! {
     #[ignore = "extends the recovery under load: run scripts/test-release"]
     recovery_refuses_what_it_cannot_know: "test_recovery.Refusals",
     buffer_that_has_seen_a_repeat_stops_until_the_recovery: "test_stopped_buffers.Repeats",
+    detached_copy_forgets_the_ranges_of_its_original: "test_stopped_buffers.Staging",
     #[ignore = "tests false alarms: run scripts/test-release"]
     harmless_events_stop_no_buffer: "test_stopped_buffers.HarmlessEvents",
+    currval_fails_for_a_key_with_a_buffer: "test_currval.Lookups",
+    #[ignore = "tests an application: run scripts/test-release"]
+    copies_and_frameworks_work_with_the_installed_currval: "test_currval.HarmlessEvents",
     new_keys_count_in_bands: "test_bands.Events",
     commands_assign_and_remove_bands: "test_bands.Commands",
     preview_reports_overlapping_ids: "test_bands.Preview",

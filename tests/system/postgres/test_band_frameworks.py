@@ -26,6 +26,8 @@ if action == "insert":
     print(Redirect.objects.create(site=Site.objects.get_current(), old_path=str(Redirect.objects.count())).id)
 elif action == "loaddata":
     call_command(action, "rows.json", verbosity=0)
+elif action == "sqlsequencereset":
+    call_command(action, "redirects")
 else:
     call_command(action, interactive=False, verbosity=0)
 """

@@ -183,6 +183,27 @@ class Rules(Scenarios):
         mark = self.cluster.mark(self.name)
         self.foreign_ranges.append(range(mark + 1, mark + RANGE_IDS + 1))
 
+    @detects(bugs.LAST_FORGOTTEN)
+    def test_emptied_buffer_stores_no_range_that_the_cluster_grants_again(self):
+        (first,) = self.take()
+        self.execute(f"{DISCARD}; {REVIEW}")
+
+        self.grant_again(first)
+
+        self.take_until_stopped()
+
+    @detects(bugs.LAST_READ_AFTER_LEASE)
+    def test_lease_that_another_has_overtaken_does_not_stop_the_buffer(self):
+        self.execute(REVIEW)
+        earlier = value(self.admin, self.sql("SELECT highwater.read_buffer('{name}')::text"))
+        self.skip_to(RANGE_IDS)
+        self.take()
+
+        self.grant_again(1, f"'{earlier}'")
+
+        self.take_until_stopped()
+        self.assertGreater(len(self.ids), 2 * RANGE_IDS, STOPPED)
+
     @detects(bugs.STOP_NOT_STORED)
     def test_buffer_that_has_seen_a_repeat_leases_no_higher_range(self):
         (first,) = self.take()

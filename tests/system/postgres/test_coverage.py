@@ -43,7 +43,7 @@ SHARED_OBSTACLES = [
     ),
     (f"{OTHER_TENANT}; CREATE TABLE photos_b (id bigint DEFAULT nextval('tenant.photos_new_id_seq'::text))", None),
 ]
-NULL_NOTE = "pg_get_serial_sequence will return null"
+DROP_NOTE = "code that names the sequence will fail"
 
 
 class Shards(Reports):
@@ -247,11 +247,11 @@ class Text(Shards):
 
         self.check(kept)
 
-    def test_preview_notes_the_null_sequence_once_and_only_before_a_switch(self):
+    def test_preview_notes_the_dropped_sequence_once_and_only_before_a_switch(self):
         shard = self.shard(NEW_TABLE)
         runs = [(["--dry-run"], 1), (["--native"], 0), ([], 0), (["--reserve=15m"], 1), (["--max-age=1s"], 0)]
 
         for options, count in runs:
-            self.assertEqual(self.cluster.convert(shard, *options).count(NULL_NOTE), count, options)
+            self.assertEqual(self.cluster.convert(shard, *options).count(DROP_NOTE), count, options)
 
         self.assertIsNone(shard.value("SELECT pg_get_serial_sequence('photos', 'id')"))

@@ -162,11 +162,11 @@ class Recipes(Pages):
 
         self.assert_shared(self.sql(INSERT))
 
-    def test_preview_notes_that_a_child_row_can_lose_its_parent(self):
-        self.assertEqual(self.shell(FIRST_CONVERT).screen.count("pg_get_serial_sequence will return null"), 1)
+    def test_preview_notes_that_code_which_names_the_sequence_fails(self):
+        self.assertEqual(self.shell(FIRST_CONVERT).screen.count("code that names the sequence will fail"), 1)
 
         parent = span(GUIDE, "currval(pg_get").replace("…", "'photos', 'id'")
-        self.assertEqual(self.sql(f"SELECT {parent}"), [None, None])
+        self.assertRaises(errors.ObjectNotInPrerequisiteState, self.sql, f"SELECT {parent}")
 
     def test_maximum_age_replaces_the_reserve_until_a_reserve_is_chosen(self):
         self.convert()

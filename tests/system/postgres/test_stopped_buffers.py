@@ -1,11 +1,12 @@
 """Tests that a buffer which has seen the cluster grant ids again accepts no range until the recovery."""
 
+import json
 import re
 import shutil
 
 import psycopg
 import test_recovery
-from buffers import Load
+from buffers import MAX_AGE, Load
 from conversion import CHECK_FAILED, CONFLICT
 from postgres import programs
 from psycopg import errors
@@ -79,6 +80,38 @@ class Repeats(Buffers):
         self.assert_stopped()
         self.assert_recovers()
 
+    def assert_remembers_its_ids(self, empty_buffer):
+        self.ids = self.convert()
+        floor = self.cluster.mark(SEQUENCE)
+        self.back_up()
+        self.ids += self.lease_again(SHARDS[::-1])
+        self.lost_mark = self.cluster.mark(SEQUENCE)
+        self.restore(floor)
+
+        empty_buffer()
+
+        self.assertRaisesRegex(errors.ObjectNotInPrerequisiteState, "has lost grants", self.insert, 1, FIRST)
+        self.assert_stopped()
+        self.assert_recovers()
+
+    def test_restarted_shard_accepts_no_range_below_its_ids(self):
+        self.assert_remembers_its_ids(lambda: (self.server.stop(), self.server.start()))
+
+    def test_discarded_buffer_accepts_no_range_below_its_ids(self):
+        self.assert_remembers_its_ids(lambda: self.cluster.postgres("discard", *self.shards))
+
+    def test_job_fails_for_a_stopped_buffer_that_needs_no_refill(self):
+        self.lose_grants(self.back_up, self.restore)
+        self.sql(
+            f"SELECT highwater.set_buffers('{json.dumps({SEQUENCE: 1})}', '{json.dumps({SEQUENCE: MAX_AGE})}')",
+            FIRST,
+            "postgres",
+        )
+
+        self.assertRaisesRegex(
+            errors.SystemError, f"{SEQUENCE}.*{STOPPED}", self.sql, "CALL highwater.fill_reserves()", FIRST
+        )
+
     def test_stop_alone_requires_a_recovery_of_all_shards_and_spares_other_keys(self):
         self.sql("CREATE TABLE albums (id serial)")
         (member,) = self.cluster.members
@@ -111,6 +144,24 @@ class Repeats(Buffers):
         self.replace_cluster()
 
         self.assert_recovers()
+
+
+class Staging(Buffers):
+    def test_detached_copies_join_a_cluster_with_lower_marks(self):
+        self.convert()
+        self.cluster.cli("sequence", "advance", SEQUENCE, 50_000_000)
+        self.lease_again()
+        self.sql("TRUNCATE photos")
+        for shard in self.shards:
+            self.cluster.postgres("detach", shard, "--force", "--yes")
+        self.cluster = ListeningCluster(self, size=1)
+
+        self.cluster.convert(*self.shards)
+
+        ids = self.insert() + self.lease_again()
+        self.assert_distinct(ids)
+        self.assertLess(max(ids), 50_000_000)
+        self.check()
 
 
 class HarmlessEvents(Buffers):
@@ -149,6 +200,22 @@ class HarmlessEvents(Buffers):
         self.server.run("CREATE DATABASE shard2 TEMPLATE shard1")
 
         self.assert_leases()
+
+    def test_restart_crash_and_discard(self):
+        self.convert()
+
+        for event in lambda: (self.server.stop(), self.server.start()), self.server.crash, self.lease_again:
+            event()
+            self.assert_leases()
+
+    def test_margin_that_a_script_adds_to_every_sequence(self):
+        self.convert()
+        margin = """SELECT setval(format('%I.%I', schemaname, sequencename), last_value + 10000000) FROM pg_sequences
+            WHERE sequencename ~ '^(last|spare_first|counter)_[0-9a-f]+$'"""
+
+        self.sql(margin, user="postgres")
+
+        self.assert_distinct(self.lease_again())
 
     def test_another_cluster_at_the_address(self):
         self.convert()

@@ -47,8 +47,7 @@ const UNTESTED: &str = "a dry run does not test the link to the listeners, the p
     changes, or the locks; a real run tests them before it changes a key";
 
 const DROPPED_SEQUENCES: &str = "a key with a buffer has no local sequence: code that names the \
-    sequence will fail, and pg_get_serial_sequence will return null; see \
-    docs/reference/shards.md#code-that-names-a-sequence";
+    sequence will fail; see docs/reference/shards.md#code-that-names-a-sequence";
 
 const SECOND_MS: u64 = 1_000;
 const MINUTE_MS: u64 = 60 * SECOND_MS;
