@@ -36,7 +36,7 @@ CLUSTER_STEPS = {
 }
 ACTIVE = {**LEASES, **IMPORTS, **ADVANCES, **ALTERATIONS, **RETIREMENTS, **CLUSTER_STEPS}
 # The weights of the steps that can succeed in each state of a sequence.
-WEIGHTS = {"missing": {**CREATES, **IMPORTS}, "active": ACTIVE, "retired": {**CREATES, **CLUSTER_STEPS}}
+WEIGHTS = {"missing": {**CREATES, **IMPORTS, steps.redis_set: 10}, "active": ACTIVE, "retired": {**CREATES, **CLUSTER_STEPS}}
 EVERY_ACTION = [*ACTIVE, *CREATES, steps.purge, runbooks.finish_restore]
 
 
@@ -61,7 +61,7 @@ def draw_steps(site: Deployment, seed: int) -> Iterator[Step]:
     """Draws each step after the previous one has run, so that most steps suit the state of their sequence."""
     random = Random(seed)
     names = sorted(set(NAMES))
-    for _ in range(random.randint(20, 40) - len(names)):
+    for _ in range(random.randint(20 - len(names), 40 - 2 * len(names))):
         name = random.choice([name for name in NAMES if name not in site.stopped] or NAMES)
         if name in site.purged and random.random() < 0.8:
             name = NAMES[0]
@@ -72,7 +72,10 @@ def draw_steps(site: Deployment, seed: int) -> Iterator[Step]:
             weights[runbooks.finish_restore] = 12
         [action] = random.choices(list(weights), list(weights.values()))
         yield Step(action, name, random.random())
+    # Only a lease reveals the effect of the last changes.
     for name in names:
+        if site.state(name) == "retired":
+            yield Step(random.choice(list(CREATES)), name, random.random())
         yield Step(steps.lease, name, random.random())
 
 

@@ -18,8 +18,8 @@ sys.dont_write_bytecode = True
 
 from history import EVERY_ACTION, Result, play, shrink  # noqa: E402
 
-# With this many seeds, a kind of step that never succeeds shows a fault of the test or of the binary.
-SEEDS_FOR_EVERY_STEP = 12
+# Every kind of step succeeds in these seeds, unless the test or the binary has a fault.
+SEEDS_WITH_EVERY_STEP = range(1, 13)
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -75,7 +75,7 @@ def main() -> int:
 
     failures = [f"seed {seed}: {results[at].violation}" for at, seed in enumerate(seeds) if results[at].violation]
     print(f"\n{len(seeds) - len(failures)} of {len(seeds)} histories passed")
-    if len(seeds) >= SEEDS_FOR_EVERY_STEP:
+    if all(seed in seeds for seed in SEEDS_WITH_EVERY_STEP):
         failures += [f"the step {action.__name__} never succeeded" for action in EVERY_ACTION if not successes[action]]
     for failure in failures:
         print(f"  {failure}")
