@@ -205,22 +205,38 @@ async fn redis_set_rounds_like_an_advance_and_can_be_repeated() {
 }
 
 #[tokio::test]
-async fn exact_mark_survives_its_import_until_the_advance_that_check_suggests() {
+async fn mark_between_two_values_is_rounded_by_its_import_and_by_the_advance_that_check_suggests() {
     let node = Fixture::start().await;
-    node.run("sequence create p --increment 50", "", 0);
-    let url = format!("{}/v1/sequences/p/advance?purpose=grant", node.url);
-    let granted = send("POST", &url, r#"{"to":1000}"#, &[]).await;
-    assert_eq!(granted.field("high"), "1000");
-    let marks = "sequence,at_least\np,1000";
 
-    let imported = node.run("sequence import -", marks, 0);
-    let warning = node.run("sequence check -", marks, 0).err;
+    for (name, fix) in [("p", "sequence import -"), ("q", "sequence advance q 1000")] {
+        node.run(&format!("sequence create {name} --increment 50"), "", 0);
+        let url = format!("{}/v1/sequences/{name}/advance?purpose=grant", node.url);
+        let granted = send("POST", &url, r#"{"to":1000}"#, &[]).await;
+        assert_eq!(granted.field("high"), "1000");
+        let marks = format!("sequence,at_least\n{name},1000");
+        let warning = node.run("sequence check -", &marks, 0).err;
+        assert!(warning.contains("advance each to its listed"), "{warning}");
 
-    assert_eq!(imported.out, "0 created, 0 advanced, 1 unchanged\n");
-    assert!(warning.contains("advance each to its listed"), "{warning}");
-    node.run("sequence advance p 1000", "", 0);
-    assert_eq!(node.run("sequence check -", marks, 0).err, "");
-    assert_eq!(node.next("p"), 1_051);
+        node.run(fix, &marks, 0);
+
+        assert_eq!(node.run("sequence check -", &marks, 0).err, "");
+        assert_eq!(node.next(name), 1_051);
+    }
+}
+
+#[tokio::test]
+async fn repeated_import_of_a_dump_or_an_export_keeps_a_mark_between_two_values() {
+    let node = Fixture::start().await;
+    let dump = "CREATE SEQUENCE p INCREMENT 50; SELECT setval('p', 101);";
+    node.run("sequence import -", dump, 0);
+    let export = node.run("sequence export", "", 0).out;
+
+    for file in [dump, &export] {
+        let repeated = node.run("sequence import -", file, 0);
+
+        assert_eq!(repeated.out, "0 created, 0 advanced, 1 unchanged\n");
+    }
+    assert_eq!(node.next("p"), 151);
 }
 
 #[tokio::test]

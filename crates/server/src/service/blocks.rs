@@ -32,8 +32,6 @@ impl Service {
         let mut new = BTreeMap::new();
         for part in parts {
             let settings = match table.get(&part.sequence) {
-                // The import is repeated, and its first run was exact.
-                Some(found) if found.high == Some(part.at_least) => continue,
                 Some(found) => found.settings,
                 None => *new.entry(part.sequence.clone()).or_insert(part.settings),
             };
