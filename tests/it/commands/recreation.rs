@@ -5,7 +5,9 @@ use serde_json::{Value, json};
 use super::imports::Fixture;
 use crate::support::cli::highwater;
 use crate::support::cluster::send;
-use crate::support::protocols::suggested_commands;
+use crate::support::postgres::{self, query};
+use crate::support::protocols::{Server, suggested_commands};
+use crate::support::redis::Wire;
 
 const SETTINGS: [&str; 6] = [
     "start",
@@ -60,6 +62,41 @@ async fn first_block_is_above_the_last_one() {
             );
         }
         assert_eq!(node.next(&format!("s{case}")), next, "case {case}");
+    }
+}
+
+#[tokio::test]
+async fn value_that_a_listener_creates_a_counter_with_stays_used() {
+    let server = Server::start(&["--auto-create-prefix=day:*"]).await;
+    let mut redis = Wire::connect(server.address("redis")).await;
+    let mut sql = postgres::Wire::highwater(&server).await;
+    // The statement that creates the counter, and the first id after `DROP` and `CREATE`.
+    let cases = [
+        // No id is used.
+        ("SET day:N 0", 1),
+        ("SELECT setval('\"day:N\"', 1, false)", 1),
+        ("CREATE SEQUENCE \"day:N\" START 1001", 1),
+        // The ids up to 1000 are used.
+        ("SET day:N 1000", 1_001),
+        ("SETNX day:N 1000", 1_001),
+        ("SELECT setval('\"day:N\"', 1000)", 1_001),
+    ];
+
+    for (case, (statement, next)) in cases.into_iter().enumerate() {
+        let name = format!("day:{case}");
+        let statement = statement.replace("day:N", &name);
+        if statement.starts_with("SET") {
+            redis.call(&statement).await;
+        } else {
+            sql.ask(&query(&statement)).await;
+        }
+
+        server.cli(&format!("sequence retire {name}")).await;
+        sql.ask(&query(&format!("CREATE SEQUENCE \"{name}\"")))
+            .await;
+
+        let first = redis.call(&format!("INCR {name}")).await;
+        assert_eq!(first, format!(":{next}"), "{statement}");
     }
 }
 

@@ -221,6 +221,25 @@ impl Service {
         }
     }
 
+    /// Raises the mark of a sequence that the caller has just created with a start above `used`.
+    ///
+    /// That skips no id, so it needs no further scope. Unlike the start, the mark still protects the
+    /// used ids if the name is retired and created again (uniqueness, I1).
+    pub(crate) async fn set_first_mark(
+        &self,
+        context: RequestContext<'_>,
+        sequence: SequenceName,
+        used: u64,
+    ) -> Result<(), ServiceError> {
+        let advance = Command::Advance { sequence, to: used };
+        let submitted = self.submit(advance, context).await;
+        match submitted.map(|committed| committed.outcome) {
+            Ok(Outcome::Advanced { .. }) => Ok(()),
+            // The sequence exists, so the error must not claim that the request changed nothing (I5).
+            Ok(_) | Err(_) => Err(SubmitError::TimedOut.into()),
+        }
+    }
+
     pub(crate) async fn alter(
         &self,
         context: RequestContext<'_>,

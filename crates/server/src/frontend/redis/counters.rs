@@ -163,9 +163,9 @@ pub(super) async fn set_if_absent(
     Ok(session.get(name).await?.is_none() && create(session, name, to).await?)
 }
 
-/// Creates a sequence that starts above `value`, in one commit. Returns false if the name exists.
+/// Creates a sequence that starts above `value`. Returns false if the name exists.
 async fn create(session: &ClientSession, name: &SequenceName, value: u64) -> Result<bool, Failure> {
     let rule = session.rule(name).unwrap_or_default();
     let settings = starting_above(rule, rule.round_up(value))?;
-    session.create(name, settings).await
+    session.create_above(name, settings, value).await
 }

@@ -27,6 +27,17 @@ impl ClientSession {
         name: &SequenceName,
         settings: Settings,
     ) -> Result<bool, Failure> {
+        self.create_above(name, settings, 0).await
+    }
+
+    /// Creates a sequence whose ids up to `used` are in use, and whose start must be higher. The
+    /// value 0 states that no id is used. Returns false if an active sequence has this name.
+    pub(crate) async fn create_above(
+        &self,
+        name: &SequenceName,
+        settings: Settings,
+        used: u64,
+    ) -> Result<bool, Failure> {
         let request = self.request()?;
         let service = &request.service;
         let context = request.context();
@@ -42,10 +53,14 @@ impl ClientSession {
         let what = format!(
             "create {name} start={start} increment={increment} max_value={max_value} cache={cache}"
         );
-        match request.audited(&what, result) {
-            Err(failure) if failure.code == ProblemCode::SequenceExists => Ok(false),
-            result => result.map(|created| created.fresh),
+        let is_fresh = match request.audited(&what, result) {
+            Err(failure) if failure.code == ProblemCode::SequenceExists => false,
+            result => result?.fresh,
+        };
+        if is_fresh && used > 0 {
+            Box::pin(service.set_first_mark(context, name, used)).await?;
         }
+        Ok(is_fresh)
     }
 
     pub(crate) async fn alter(
@@ -163,8 +178,8 @@ impl ClientSession {
     }
 }
 
-/// Returns `settings` with the first of its values above `used` as the start, so that one commit
-/// both creates and seeds a sequence.
+/// Returns `settings` with the first of its values above `used` as the start, so that a new
+/// sequence never grants a used id.
 pub(crate) fn starting_above(settings: Settings, used: u64) -> Result<Settings, Failure> {
     service::starting_above(settings, used).ok_or_else(|| {
         let max_value = settings.max_value();

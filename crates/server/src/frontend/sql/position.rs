@@ -48,7 +48,7 @@ impl Position {
             && let Some(rule) = session.rule(name)
         {
             let settings = starting_above(rule, self.mark_in(rule))?;
-            if session.create(name, settings).await? {
+            if session.create_above(name, settings, self.mark).await? {
                 return Ok(None);
             }
             // Another client has created the sequence since the read.
