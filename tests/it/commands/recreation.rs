@@ -117,6 +117,21 @@ async fn rejected_create_keeps_the_mark() {
 }
 
 #[tokio::test]
+async fn create_during_a_retirement_resets_no_setting() {
+    let node = Fixture::start().await;
+
+    for round in 0..20 {
+        let url = format!("{}/v1/sequences/s{round}", node.url);
+        send("PUT", &url, r#"{"increment":50}"#, &[]).await;
+
+        let (_, created) = tokio::join!(send("DELETE", &url, "", &[]), send("PUT", &url, "", &[]));
+
+        let found = send("GET", &url, "", &[]).await.json();
+        assert_eq!(found["retired"], json!(true), "{}", created.json());
+    }
+}
+
+#[tokio::test]
 async fn create_succeeds_if_it_omits_only_defaults() {
     let node = Fixture::start().await;
     let cases = [

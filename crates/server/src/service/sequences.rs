@@ -98,6 +98,15 @@ pub(crate) struct Created {
     pub(crate) sequence: Sequence,
 }
 
+impl Created {
+    fn from_outcome(outcome: Outcome) -> Result<Self, ServiceError> {
+        match unless_refused(outcome)? {
+            Outcome::Created { fresh, sequence } => Ok(Self { fresh, sequence }),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+}
+
 /// A request to change a sequence's settings.
 #[derive(Debug)]
 pub(crate) struct Alter {
@@ -173,9 +182,13 @@ impl Service {
         let table = self.table_for_write(context.deadline).await?;
         let name = &create.sequence;
         let mut mark = None;
-        if let Some(retired) = table.get(name).filter(|found| found.retired) {
-            create.check_complete(&retired)?;
-            mark = mark_after_create(&retired, create.settings);
+        if let Some(found) = table.get(name) {
+            // If it were proposed, a concurrent retirement could let it succeed without these steps.
+            if !found.retired {
+                return Created::from_outcome(self.dry_run(&table, &create.command()));
+            }
+            create.check_complete(&found)?;
+            mark = mark_after_create(&found, create.settings);
         }
         if create.time.is_none()
             && let Some(part) = self.import_above_floor(&table, name, create.settings)
@@ -184,10 +197,7 @@ impl Service {
             return Ok(created);
         }
         let executed = self.execute_with_mark(context, create.command(), name, mark, dry_run);
-        match executed.await? {
-            Outcome::Created { fresh, sequence } => Ok(Created { fresh, sequence }),
-            _ => Err(unexpected_outcome()),
-        }
+        Created::from_outcome(executed.await?)
     }
 
     /// Creates a counter with a mark. Returns `None` if it exists.
