@@ -132,6 +132,28 @@ async fn create_during_a_retirement_resets_no_setting() {
 }
 
 #[tokio::test]
+async fn create_that_loses_a_race_is_rejected_only_if_it_has_changed_nothing() {
+    let node = Fixture::start().await;
+
+    for round in 0..20 {
+        let url = format!("{}/v1/sequences/s{round}", node.url);
+        send("PUT", &url, "", &[]).await;
+        send("POST", &format!("{url}/advance"), r#"{"to":1000}"#, &[]).await;
+        send("DELETE", &url, "", &[]).await;
+        let create = || send("PUT", &url, r#"{"increment":1000000}"#, &[]);
+
+        let (other, created) = tokio::join!(send("PUT", &url, "", &[]), create());
+
+        if created.status == 409 {
+            assert_eq!(send("GET", &url, "", &[]).await.json()["high"], 1_000);
+        }
+        if other.status == 201 {
+            assert_eq!(create().await.status, 409);
+        }
+    }
+}
+
+#[tokio::test]
 async fn create_succeeds_if_it_omits_only_defaults() {
     let node = Fixture::start().await;
     let cases = [

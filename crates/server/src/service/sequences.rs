@@ -197,7 +197,16 @@ impl Service {
             return Ok(created);
         }
         let executed = self.execute_with_mark(context, create.command(), name, mark, dry_run);
-        Created::from_outcome(executed.await?)
+        match executed.await {
+            // Another create came first, so the advance has reached its sequence. The error must not
+            // claim that the request changed nothing (I5). A retry finds the conflict in its read.
+            Err(ServiceError::Refused(Refusal::SequenceExists))
+                if mark.is_some() && dry_run == DryRun::No =>
+            {
+                Err(SubmitError::TimedOut.into())
+            }
+            executed => Created::from_outcome(executed?),
+        }
     }
 
     /// Creates a counter with a mark. Returns `None` if it exists.
@@ -535,7 +544,7 @@ impl Service {
             Some(to) => {
                 self.check_first_layout(context, &command).await?;
                 // If the change is rejected, so is the advance: the sequence stays retired, or its
-                // `max_value` stays below the target.
+                // `max_value` stays below the target. Only a concurrent create is an exception.
                 let sequence = name.clone();
                 let advance = Command::Advance { sequence, to };
                 let submitted = self.submit_with_follow_up(command, advance, context);
