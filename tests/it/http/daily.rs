@@ -234,7 +234,10 @@ async fn purge_that_may_forbid_names_in_use_is_rejected() {
 #[tokio::test]
 async fn purge_rejects_a_date_only_if_its_year_is_last() {
     let (_node, url, _directory) = start().await;
+    let last_year = time::OffsetDateTime::now_utc().year() % 100 - 1;
+    let hour_on_the_20th = format!("{last_year}012001");
     let year_first = [
+        hour_on_the_20th.as_str(),
         "20201220",
         "2020-12-20",
         "20121220",

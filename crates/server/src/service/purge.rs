@@ -131,7 +131,7 @@ fn preview(
     request: &PurgeBody,
     now: OffsetDateTime,
 ) -> Result<(Command, PurgedBody), ServiceError> {
-    let names = range(request)?;
+    let names = range(request, now.year())?;
     let contents = check_formats(table, &names)?;
     check_later_name_remains(table, request, contents.last, now)?;
     check_not_future(request, now)?;
@@ -229,7 +229,10 @@ fn check_day_has_ended(
 }
 
 /// Returns the names below `before` in which a digit follows the prefix.
-fn range(PurgeBody { prefix, before }: &PurgeBody) -> Result<NameRange, UnsafePurge> {
+fn range(
+    PurgeBody { prefix, before }: &PurgeBody,
+    this_year: i32,
+) -> Result<NameRange, UnsafePurge> {
     let not_dated = || UnsafePurge::NotDated {
         prefix: prefix.clone(),
         before: before.clone(),
@@ -247,7 +250,7 @@ fn range(PurgeBody { prefix, before }: &PurgeBody) -> Result<NameRange, UnsafePu
         return Err(not_dated());
     }
     // Such names do not sort by their dates: 01012027 is below 31122025.
-    if has_year_last(date) {
+    if has_year_last(date, this_year) {
         let before = before.clone();
         return Err(UnsafePurge::YearLast { before });
     }
@@ -282,7 +285,7 @@ fn is_date(text: &str) -> bool {
 
 /// Returns whether a year of this century follows a day and a month in either order, or the number
 /// of a month, week or day. A year with 2 digits cannot be told from a day.
-fn has_year_last(date: &str) -> bool {
+fn has_year_last(date: &str, this_year: i32) -> bool {
     let digits: String = date.chars().filter(char::is_ascii_digit).collect();
     let is_between_1_and = |limit: u16, place: Range<usize>| {
         let number = digits.get(place).and_then(|text| text.parse().ok());
@@ -294,6 +297,7 @@ fn has_year_last(date: &str) -> bool {
         6 | 7 if digits.starts_with(CENTURY) => false,
         6 => is_between_1_and(53, 0..2) && has_year_at(2),
         7 => is_between_1_and(366, 0..3) && has_year_at(3),
+        8.. if is_recent_hour(&digits, this_year) => false,
         // A time may follow. In a date that starts with its year, no month is 20.
         8 | 10 | 12 | 14 => {
             let is_day_first = is_between_1_and(31, 0..2) && is_between_1_and(12, 2..4);
@@ -302,6 +306,14 @@ fn has_year_last(date: &str) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns whether the digits start with an hour of this year or the last in the format YYMMDDHH. On
+/// the 20th of a month, they also look like a day before 2024 whose year comes last.
+fn is_recent_hour(digits: &str, this_year: i32) -> bool {
+    let number = |place: Range<usize>| digits.get(place)?.parse::<i32>().ok();
+    let is_recent = number(0..2).is_some_and(|year| (0..=1).contains(&(this_year % 100 - year)));
+    is_recent && number(6..8).is_some_and(|hour| hour < 24)
 }
 
 /// Compares the date in `name` with a day, as [`compare_date`] does. The date is in the same place
