@@ -170,6 +170,37 @@ pub(crate) async fn wait_until_stale(page: &mut Page) -> String {
     badge
 }
 
+/// A script for [`Page::reload_with`] that captures the status page's charts, which are canvases.
+/// It stores them in `plots`, and their first data in `plotted`.
+pub(crate) const CAPTURE_PLOTS: &str = "plotted = []; plots = []; \
+    addEventListener('DOMContentLoaded', () => { \
+        uPlot = new Proxy(uPlot, { construct: (plot, [options, data, place]) => \
+            (plotted.push(structuredClone(data)), \
+            plots[plots.length] = new plot(options, data, place)) }); });";
+
+/// The length in milliseconds of an outage that a chart must show as a gap.
+pub(crate) const GAP_MS: u64 = 8_000;
+
+/// Returns the browser's time in Unix milliseconds.
+pub(crate) async fn now_ms(page: &mut Page) -> u64 {
+    page.run("Date.now()").await.as_u64().unwrap()
+}
+
+/// Waits until the captured chart of the grants has points before and after the time `at_ms`.
+/// Returns whether a line connects them.
+pub(crate) async fn is_charted(page: &mut Page, at_ms: u64) -> bool {
+    let script = format!(
+        "(([times, grants]) => {{ const next = times.findIndex(time => time * 1000 > {at_ms}); \
+            return next > 0 ? grants[next - 1] !== null && grants[next] !== null : null; \
+        }})(globalThis.plots?.[0]?.data ?? [[]])"
+    );
+    wait_for(async || {
+        let is_connected = page.run(&script).await.as_bool();
+        is_connected.ok_or_else(|| format!("the chart does not span {at_ms}"))
+    })
+    .await
+}
+
 fn is_error_or_warning(output: &Value) -> bool {
     let params = &output["params"];
     match output["method"].as_str() {

@@ -3,6 +3,7 @@
 //! runs them unchanged.
 
 mod frozen_node;
+mod page_history;
 
 use std::cell::Cell;
 use std::fs;

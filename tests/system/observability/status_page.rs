@@ -1,6 +1,7 @@
 //! Tests of the status page in a real browser, against a real cluster.
 
 mod figures;
+mod history;
 mod sign_in;
 mod stale;
 
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::support::backup::{run_restore, take_backup};
-use crate::support::browser::Page;
+use crate::support::browser::{CAPTURE_PLOTS, Page};
 use crate::support::cli::highwater;
 use crate::support::cluster::{self, WAIT_TIMEOUT, create_sequence, send, three_nodes};
 use crate::support::node::{Node, serve_args, wait_for, wait_until, wait_until_ready};
@@ -333,14 +334,7 @@ async fn charts_show_load_from_before_the_page_opened() {
 
     page.wait_for(".charts", |text| text.contains("granted"))
         .await;
-    // The charts are canvases, so capture the reloaded page's plots and their first data.
-    page.reload_with(
-        "plotted = []; plots = []; addEventListener('DOMContentLoaded', () => { \
-            uPlot = new Proxy(uPlot, { construct: (plot, [options, data, place]) => \
-                (plotted.push(structuredClone(data)), \
-                plots[plots.length] = new plot(options, data, place)) }); })",
-    )
-    .await;
+    page.reload_with(CAPTURE_PLOTS).await;
     let latencies = "globalThis.plotted?.[1]?.[1].filter(Number.isFinite).length";
     wait_until(
         "the latency chart starts with the recorded samples",

@@ -1,25 +1,17 @@
 //! The status of the cluster with the verdict on its health, for `GET /v1/cluster` and the gauges.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use futures::future::join;
 use highwater_common::health::{Failure, judge};
 use highwater_common::wire::{
     ClusterBody, HealthBody, HostWarningBody, MemberRatesBody, PeerTlsFailureBody, RestoreBody,
 };
-use tokio::time::Instant;
 
 use super::{RequestContext, Service, ServiceError, ServiceHandle};
 use crate::consensus::{ClusterView, MemberList};
 use crate::table::{RestoreSteps, Skip};
 use crate::types::NodeId;
-
-/// How long to wait for the members' status. It is shorter than the clients' hedging delay, so that
-/// one silent member does not make this node look slow. A member that has not responded is shown as
-/// late while it is in contact, and as unreachable afterwards.
-/// Test: `frozen_member_is_reported_unreachable`.
-const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
 
 impl ServiceHandle {
     /// Queries every member and returns the cluster's status. Any caller may do this, even during
@@ -31,8 +23,7 @@ impl ServiceHandle {
         let service = self.running()?;
         service.check_history()?;
         let monitor = &service.consensus.monitor;
-        let latest = Instant::now() + STATUS_TIMEOUT + monitor.relay_time();
-        let latest = latest.min(context.deadline);
+        let latest = monitor.status_deadline().min(context.deadline);
         let tls_failures = service.consensus.tls_check.failures(latest);
         let (view, tls_failures) = join(monitor.cluster(latest), tls_failures).await;
         Ok(service.describe_cluster(&view?, tls_failures))

@@ -55,12 +55,12 @@ pub(crate) enum Event {
         /// The removed node's id.
         node: u64,
     },
-    /// This node cannot reach another member.
+    /// This node's status reports another member as unreachable.
     MemberUnreachable {
         /// The member's node id.
         node: u64,
     },
-    /// This node can reach a previously unreachable member again.
+    /// This node's status no longer reports that member as unreachable.
     MemberReachable {
         /// The member's node id.
         node: u64,

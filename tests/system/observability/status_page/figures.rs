@@ -108,8 +108,9 @@ async fn restarted_node_shows_the_time_of_the_election() {
 
     page.wait_for("#events", |text| text.contains("became leader"))
         .await;
-    let started = "Date.parse(document.querySelector('#events li:last-child time').dateTime)";
-    assert_eq!(page.run(&format!("{ELECTED} < {started}")).await, true);
+    // The node learned of the election after its start, but the list is in the order of time.
+    let oldest = page.text("#events li:last-child").await;
+    assert!(oldest.contains("became leader"), "{oldest}");
     let time = page
         .run(&format!("new Date({ELECTED}).toLocaleTimeString('en-GB')"))
         .await;

@@ -17,6 +17,11 @@ use crate::consensus::read::ReadError;
 use crate::store::LogSpan;
 use crate::types::{LogId, Member, NodeId};
 
+/// How long to wait for the members' status. It is shorter than the clients' hedging delay, so that
+/// one silent member does not make this node look slow. A member that has not responded is shown as
+/// late while it is in contact, and as unreachable afterwards.
+/// Test: `frozen_member_is_reported_unreachable`.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long before its deadline the leader stops waiting for members. The peer server abandons a
 /// call at the deadline, which would discard the status of the members that did reply.
 const REPLY_MARGIN: Duration = Duration::from_millis(2);
@@ -36,13 +41,14 @@ impl Monitor {
         Ok(view)
     }
 
-    /// Returns the time that distance adds to a query at this node: one round trip to the leader,
-    /// and one from there to the members.
-    pub(crate) fn relay_time(&self) -> Duration {
-        match self.handle.leader() {
+    /// Returns the deadline of a status query that starts now. At a follower, it allows for one
+    /// round trip to the leader, and one from there to the members.
+    pub(crate) fn status_deadline(&self) -> Instant {
+        let relay_time = match self.handle.leader() {
             Leader::Remote(..) => self.handle.timing().round_trip() * 2,
             Leader::Local(_) | Leader::Unknown => Duration::ZERO,
-        }
+        };
+        Instant::now() + STATUS_TIMEOUT + relay_time
     }
 
     /// Adds the failed connections that this node has found. The leader cannot poll a member that
@@ -54,7 +60,7 @@ impl Monitor {
         }
     }
 
-    async fn view(&self, deadline: Instant) -> ClusterView {
+    pub(super) async fn view(&self, deadline: Instant) -> ClusterView {
         let leader = self.handle.leader();
         let restart_by = halfway_to(deadline);
         let mut view = pin!(self.view_from(&leader, deadline));

@@ -42,6 +42,11 @@ impl LastKnown {
         }
     }
 
+    /// Returns whether this member replied to the latest poll.
+    pub(super) fn has_replied(&self, id: NodeId) -> bool {
+        self.replied.contains(&id)
+    }
+
     pub(super) fn record_report(&mut self, leader: NodeId, report: Option<LeaderReport>) {
         self.leader = Some(leader);
         self.report = report;

@@ -32,6 +32,8 @@ pub(super) mod stalls;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use tokio::sync::Notify;
+
 use self::election_age::WonElection;
 use self::last_known::LastKnown;
 use self::peer_connections::FailedConnections;
@@ -55,6 +57,8 @@ pub(crate) struct Monitor {
     level_max: FeatureLevel,
     recent: LoadSampler,
     last_known: Mutex<LastKnown>,
+    /// The signal that a poll has updated `last_known`.
+    polled: Notify,
     stall: Mutex<Option<PolledStall>>,
     failed_connections: Mutex<FailedConnections>,
     /// The warnings that the other members reported in the latest poll.
@@ -83,6 +87,7 @@ impl Monitor {
             level_max,
             recent,
             last_known: Mutex::default(),
+            polled: Notify::new(),
             stall: Mutex::default(),
             failed_connections: Mutex::default(),
             peer_warnings: Mutex::default(),

@@ -33,6 +33,7 @@ impl Monitor {
             let (view, samples) = self.measure_members().await;
             self.record_latency(&samples);
             self.last_known().record_poll(&view);
+            self.polled.notify_one();
             let polled = view.members.iter();
             let polled = polled.filter_map(|(id, member)| Some((*id, member.status.as_ref()?)));
             self.handle.replication_watch().record_poll(polled);

@@ -5,6 +5,8 @@ import { abbreviated, count, milliseconds } from "./words.js";
 // The longest time span of a chart. A shorter history also fills the width.
 const SECONDS = 600;
 const HEIGHT = 130;
+// The longest time between two points that a line connects. Points are 2 to 4 seconds apart, and each covers 5.
+export const STEP_SECONDS_MAX = 6;
 
 const sum = (values) => values.reduce((total, value) => total + value, 0);
 const slowest = (values) => Math.max(...values);
@@ -28,14 +30,14 @@ export function withRates(load) {
     return { exact_grants_per_second: load.grants_per_second, lease_errors_per_second: load.refusals_per_second, ...load };
 }
 
-// Makes the charts in this place. What is returned adds a look at the cluster to all of them.
-// They start with the node's recorded samples.
+// Makes the charts in this place. They start with the node's recorded samples.
+// The returned function adds further samples, and then the status that was received at the time `at`.
 export function charts(place, samples) {
     const all = CHARTS.map((chart) => draw(chart, place, samples));
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {
         all.forEach(({ plot }) => plot.redraw());
     });
-    return ({ members }) => all.forEach(({ add }) => add(members));
+    return (missed, { members }, at) => all.forEach(({ add }) => add(missed, members, at));
 }
 
 function draw({ title, write, lines }, place, samples) {
@@ -53,11 +55,9 @@ function draw({ title, write, lines }, place, samples) {
     figure.append(caption);
     place.append(figure);
 
-    const now = Date.now();
-    const data = [
-        samples.map(({ age_ms: age }) => (now - age) / 1000),
-        ...lines.map(({ figure }) => samples.map((sample) => sample[figure])),
-    ];
+    const data = [[], ...lines.map(() => [])];
+    const appendSample = (sample) => append(data, sample.at, lines.map(({ figure }) => sample[figure]));
+    samples.forEach(appendSample);
     // Where the pointer is, and else now.
     const tell = ({ cursor }) => values.forEach((value, index) => {
         value.textContent = write(data[index + 1].at(cursor.idx ?? -1));
@@ -86,12 +86,12 @@ function draw({ title, write, lines }, place, samples) {
     }, data, figure);
     new ResizeObserver(() => plot.setSize({ width: figure.clientWidth - 16, height: HEIGHT })).observe(figure);
 
-    const add = (members) => {
-        data[0].push(Date.now() / 1000);
-        lines.forEach(({ figure, of }, index) => {
+    const add = (missed, members, at) => {
+        missed.forEach(appendSample);
+        append(data, at, lines.map(({ figure, of }) => {
             const known = members.map((member) => member[figure]).filter(Number.isFinite);
-            data[index + 1].push(known.length === 0 ? null : of(known));
-        });
+            return known.length === 0 ? null : of(known);
+        }));
         while (data[0][0] < data[0].at(-1) - SECONDS) {
             data.forEach((line) => line.shift());
         }
@@ -99,6 +99,20 @@ function draw({ title, write, lines }, place, samples) {
         tell(plot);
     };
     return { plot, add };
+}
+
+// Appends a point, unless the chart already covers its time. A time without measurements becomes a gap.
+function append(data, at, values) {
+    const time = at / 1000;
+    const last = data[0].at(-1);
+    const push = (point) => data.forEach((line, index) => line.push(point[index] ?? null));
+    if (time <= last) {
+        return;
+    }
+    if (STEP_SECONDS_MAX < time - last) {
+        push([(last + time) / 2]);
+    }
+    push([time, ...values]);
 }
 
 // Labels the time axis, with seconds if its ticks are less than a minute apart.

@@ -31,13 +31,15 @@ export function hasToken() {
 
 // Retries once if there is no response, because one slow or lost response does not show a failure.
 export async function ask(path) {
-    const attempt = async () => (await request(path, {}, AbortSignal.timeout(ANSWER_TIME_MAX))).json();
+    const attempt = async () => (await request(path, AbortSignal.timeout(ANSWER_TIME_MAX))).json();
     return attempt().catch((error) => error instanceof Refused ? Promise.reject(error) : attempt());
 }
 
-// All events after the one with this id, and each new one, until the node ends the stream. EventSource could not show a token.
-export async function* events(after) {
-    const answer = await request("/v1/events", after ? { "Last-Event-ID": after } : {});
+// Yields each of a node's events with the id of that node, until it ends the stream. EventSource could not show a token.
+// It never resumes a stream, because a proxy may choose another node.
+export async function* events() {
+    const answer = await request("/v1/events");
+    const node = answer.headers.get("Highwater-Node");
     const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";
     for (let read = await reader.read(); !read.done; read = await reader.read()) {
@@ -46,7 +48,7 @@ export async function* events(after) {
         for (const part of parts) {
             const fields = Object.fromEntries(part.split("\n").map(field));
             if (fields.data) {
-                yield { id: fields.id, ...JSON.parse(fields.data) };
+                yield [node, { id: fields.id, ...JSON.parse(fields.data) }];
             }
         }
     }
@@ -57,15 +59,15 @@ function field(line) {
     return [line.slice(0, colon), line.slice(colon + 2)];
 }
 
-async function request(path, headers, signal) {
+async function request(path, signal) {
     const token = sessionStorage.getItem(TOKEN);
     // `fetch` rejects most such characters with the same error as for a node that is down.
     if (/[^ -~]/.test(token ?? "")) {
         const detail = "the token has an invalid character, such as a curly quote or an invisible space; copy only the token";
         throw new Refused(401, { code: "unauthenticated", detail });
     }
-    const shown = token ? { Authorization: `Bearer ${token}` } : {};
-    const answer = await fetch(`.${path}`, { headers: { ...headers, ...shown }, cache: "no-store", signal });
+    const headers = token ? { Authorization: `Bearer ${token}` } : {};
+    const answer = await fetch(`.${path}`, { headers, cache: "no-store", signal });
     if (!answer.ok) {
         throw new Refused(answer.status, await answer.json().catch(() => ({})));
     }

@@ -1,9 +1,9 @@
 // The status page: looks at the cluster through the node that it came from, and goes on with another one when that is gone.
 
-import { charts, withRates } from "./charts.js";
+import { STEP_SECONDS_MAX, charts, withRates } from "./charts.js";
 import { PREFIX, Refused, ask, events, firstThere, hasToken, keepToken, linkTo, pageOf } from "./node.js";
 import * as summary from "./summary.js";
-import { ROWS_MAX, byEnd, showEvent, showMembers, showSequences } from "./tables.js";
+import { ROWS_MAX, byEnd, showEvent, showMembers, showSequences, startEvents } from "./tables.js";
 import { moment } from "./words.js";
 
 const LOOK_INTERVAL = 2_000;
@@ -16,7 +16,9 @@ const TOKEN_CODES = ["unauthenticated", "denied"];
 const find = (selector) => document.querySelector(selector);
 // What another member's page goes on with.
 const state = new URLSearchParams(location.hash.slice(1));
-const seen = { cluster: null, samples: null, events: [], clusterAt: null, listAt: null, end: summary.stale(null), isStale: false };
+// The events of one node by their ids. Several nodes report the same event, each with its own id and time.
+const record = { node: null, events: new Map() };
+const seen = { cluster: null, samples: null, clusterAt: null, listAt: null, end: summary.stale(null), isStale: false };
 // What is wrong, by what found it.
 const troubles = new Map();
 let addToCharts = null;
@@ -66,13 +68,11 @@ function showCluster(cluster) {
     showState("#health", level, health);
     showState("#outage", "bad", summary.outage(cluster));
     showState("#problems", "warn", summary.problems(cluster));
-    answer("leader", summary.leader(cluster, seen.events));
+    answer("leader", summary.leader(cluster, [...record.events.values()]));
     answer("loss", summary.loss(cluster));
     answer("end", seen.end);
     answer("disk", summary.disk(cluster));
     showMembers(cluster, (member) => linkTo(member, cluster.members, cluster.node));
-    addToCharts ??= charts(find(".charts"), seen.samples);
-    addToCharts(cluster);
 }
 
 // Replaces every verdict, because the latest status request has failed.
@@ -105,7 +105,9 @@ function showEnd(card) {
 }
 
 async function look() {
-    seen.samples ??= (await ask("/v1/cluster/history")).samples.map(withRates);
+    // This request comes first, because it rejects a token without the read scope. Any token may read the status.
+    seen.samples ??= await recordedSamples();
+    const previousAt = seen.clusterAt;
     const cluster = await ask("/v1/cluster");
     const ratesOf = ({ id }) => cluster.rates?.find(({ node }) => node === id);
     showCluster({ ...cluster, members: cluster.members.map((member) => withRates({ ...member, ...ratesOf(member) })) });
@@ -115,6 +117,24 @@ async function look() {
     const isStalled = members.some(({ id, disk }) => id === node && disk === "stuck");
     const isLeftBehind = isStalled && !summary.outage(seen.cluster);
     say(showCluster, isLeftBehind ? `Node ${node} has a stalled disk, so its sequences and events may be out of date. Open another node's page for those.` : "");
+    await extendCharts(previousAt);
+}
+
+// Adds the latest status to the charts. The node's samples fill any time in which this page received none,
+// for example as a background tab, so a gap remains only if the node has no measurements either.
+async function extendCharts(previousAt) {
+    const { cluster, clusterAt: at } = seen;
+    const hasMissed = previousAt && STEP_SECONDS_MAX * 1_000 < at - previousAt;
+    const samples = hasMissed ? await recordedSamples().catch(() => []) : [];
+    const missed = samples.filter((sample) => sample.at < at);
+    addToCharts ??= charts(find(".charts"), seen.samples);
+    addToCharts(missed, cluster, at);
+}
+
+async function recordedSamples() {
+    const { samples } = await ask("/v1/cluster/history");
+    const now = Date.now();
+    return samples.map((sample) => withRates({ ...sample, at: now - sample.age_ms }));
 }
 
 async function list() {
@@ -161,11 +181,17 @@ function more({ sequences, next }, hasMatch) {
 
 // What changes is seen without it, too, only later.
 async function watch() {
-    const last = seen.events[0]?.id;
-    for await (const event of events(last)) {
-        seen.events.unshift(event);
-        showEvent(event);
-        nudge();
+    for await (const [node, event] of events()) {
+        if (node !== record.node) {
+            record.node = node;
+            record.events.clear();
+            startEvents(node);
+        }
+        if (!record.events.has(event.id)) {
+            record.events.set(event.id, event);
+            showEvent(event);
+            nudge();
+        }
     }
 }
 

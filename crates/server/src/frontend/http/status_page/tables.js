@@ -43,6 +43,13 @@ export function byEnd(one, other) {
         || (first === second ? other.used_ratio - one.used_ratio : first - second);
 }
 
+// Empties the list of events, which then shows those of this node.
+export function startEvents(node) {
+    document.querySelector("#events-title").textContent = node ? `Events seen by node ${node}` : "Events";
+    document.querySelector("#events").replaceChildren();
+}
+
+// Inserts an event by its time, because a node can learn of an election after later events.
 export function showEvent(event) {
     const time = document.createElement("time");
     const at = new Date(event.at);
@@ -55,7 +62,8 @@ export function showEvent(event) {
     text.textContent = happened(event);
     row.append(time, text);
     const list = document.querySelector("#events");
-    list.prepend(row);
+    const earlier = [...list.children].find((other) => new Date(other.firstChild.dateTime) <= at);
+    list.insertBefore(row, earlier ?? null);
     while (ROWS_MAX < list.children.length) {
         list.lastChild.remove();
     }
