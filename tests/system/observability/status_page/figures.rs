@@ -146,3 +146,24 @@ async fn filter_shows_the_exact_match_first() {
     let more = "Showing 100 of 151 sequences: the exact match, and those closest to exhaustion.";
     assert_eq!(page.text("#more").await, more);
 }
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn percentage_is_rounded_down_exactly() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = start_cluster(directory.path(), ClusterSize::One, program(), &[]).await;
+    let mut page = Page::open(&cluster.url(1).unwrap()).await;
+    page.wait_for("#health", |text| text == "Healthy").await;
+
+    let script = "import('/page/words.js').then(({ percent }) => Array.from({ length: 1001 }, \
+        (_, used) => percent({ used_ratio: used / 1000, remaining: 1000 - used })))";
+    let shown = page.run(script).await;
+
+    for used in 0..=1_000 {
+        let expected = match used {
+            1..10 => "< 1%".to_owned(),
+            _ => format!("{}%", used / 10),
+        };
+        assert_eq!(shown[used], expected, "{used} of 1000");
+    }
+}

@@ -8,6 +8,7 @@
 //! startup it is loaded from the snapshot, and openraft replays the log on top.
 
 pub(super) mod apply;
+mod creation_times;
 pub(super) mod usage_rate;
 
 use std::collections::VecDeque;
@@ -25,6 +26,7 @@ use openraft::type_config::alias::SnapshotOf;
 use tokio::sync::watch;
 
 use self::apply::DecodedEntry;
+use self::creation_times::CreationTimes;
 use self::usage_rate::SkippedValues;
 use super::error::or_none;
 use super::log::size::LogSize;
@@ -70,6 +72,7 @@ pub(crate) struct TableReader {
     /// Whether the log had a token change above the persisted commit index at startup.
     pub(crate) started_with_pending_token: bool,
     skipped_values: Arc<Mutex<SkippedValues>>,
+    creation_times: Arc<Mutex<CreationTimes>>,
     /// The number of snapshots installed since startup. It changes under the state's write lock.
     installs: watch::Sender<u64>,
 }
@@ -82,6 +85,7 @@ impl TableReader {
             state: Arc::new(RwLock::new(state)),
             state_hashes: Arc::default(),
             skipped_values: Arc::default(),
+            creation_times: Arc::default(),
             installs: watch::Sender::default(),
         }
     }
@@ -221,6 +225,7 @@ impl StateMachine {
             let before = entry.may_raise_level().then(|| state.clone());
             let high = |name| state.table.get(name).and_then(|sequence| sequence.high);
             let marks: Vec<_> = skipping.iter().map(high).collect();
+            let sequences = state.table.len();
             let applied = state.apply(entry)?;
             let level = state.table.header().level;
             if let Err(later) = self.snapshots.failures.check(self.level_max, level) {
@@ -236,6 +241,10 @@ impl StateMachine {
                     let mut skipped_values = self.shared.skipped_values.lock().ignore_poison();
                     skipped_values.add(name, &sequence, mark);
                 }
+            }
+            if state.table.len() > sequences {
+                let mut creation_times = self.shared.creation_times.lock().ignore_poison();
+                creation_times.add(state.table.names_added_since(sequences));
             }
             for names in &purges {
                 let mut skipped_values = self.shared.skipped_values.lock().ignore_poison();

@@ -1,5 +1,5 @@
 //! Measures how fast each sequence is used, by comparing its high-water mark with a sample from a
-//! few minutes earlier.
+//! few minutes earlier. A sequence that was created since that sample is measured over its own age.
 //!
 //! Advances and imports also raise marks, but they grant nothing and are excluded. A backup
 //! includes the measured growth, so that the operator who restores it can estimate how many values
@@ -22,6 +22,7 @@ use highwater_common::sync::IgnorePoison as _;
 use tokio::time::{Instant, sleep};
 
 use super::TableReader;
+use super::creation_times::CreationTimes;
 use crate::host;
 use crate::table::{NameMap, NameRange, Sequence, Table};
 
@@ -177,6 +178,9 @@ impl RateTracker {
             let sampling = host::in_background("pace", move || sample(at, &table, &skipped, last));
             if let Ok(sample) = sampling.await {
                 self.samples.lock().ignore_poison().push(sample);
+                let times = &self.tables.creation_times;
+                let expired = times.lock().ignore_poison().start_interval();
+                drop(expired);
             }
             sleep(INTERVAL).await;
         }
@@ -210,6 +214,7 @@ impl RateTracker {
         (window >= WINDOW_MIN).then(|| Rates {
             baseline: then,
             skipped: self.tables.skipped_values(),
+            created: self.tables.creation_times.lock().ignore_poison().clone(),
             window,
         })
     }
@@ -257,19 +262,20 @@ impl Sample {
 pub(crate) struct Rates {
     baseline: Sample,
     skipped: SkippedValues,
+    created: CreationTimes,
     window: Duration,
 }
 
 impl Rates {
     /// Returns the growth per second of one sequence's mark.
     pub(crate) fn rate(&self, name: &SequenceName, sequence: &Sequence) -> f64 {
-        self.per_second(self.rise(name, sequence, self.baseline.mark(name)))
+        self.per_second(name, sequence, self.baseline.mark(name))
     }
 
     /// Returns a faster rate lookup for a caller that iterates over a table in name order.
     pub(crate) fn in_order(&self) -> impl FnMut(&SequenceName, &Sequence) -> f64 {
         let mut then = self.baseline.marks_in_order();
-        move |name, sequence| self.per_second(self.rise(name, sequence, then(name)))
+        move |name, sequence| self.per_second(name, sequence, then(name))
     }
 
     fn rise(&self, name: &SequenceName, sequence: &Sequence, then: Option<Mark>) -> u64 {
@@ -277,8 +283,19 @@ impl Rates {
         now.saturating_sub(then.map_or(0, |then| then.net_growth))
     }
 
-    fn per_second(&self, rise: u64) -> f64 {
-        float(rise) / self.window.as_secs_f64()
+    fn per_second(&self, name: &SequenceName, sequence: &Sequence, then: Option<Mark>) -> f64 {
+        let window = match then {
+            Some(_) => self.window,
+            None => self.window_since_creation(name),
+        };
+        float(self.rise(name, sequence, then)) / window.as_secs_f64()
+    }
+
+    /// Returns the part of the window in which the sequence has existed, but at least `WINDOW_MIN`.
+    fn window_since_creation(&self, name: &SequenceName) -> Duration {
+        let created = self.created.get(name).unwrap_or(self.baseline.at);
+        let absent = created.saturating_duration_since(self.baseline.at);
+        self.window.saturating_sub(absent).max(WINDOW_MIN)
     }
 }
 

@@ -169,8 +169,9 @@ async fn ordered_rates_handle_skipped_and_new_names() {
     let (tracker, _tracking) = tracking(&store);
     tokio::time::sleep(Duration::from_secs(10)).await;
     create(&mut store, 5, "b", 1).await;
+    tokio::time::sleep(Duration::from_secs(10)).await;
     lease(&mut store, 6, "b", 20).await;
-    lease(&mut store, 7, "c", 50).await;
+    lease(&mut store, 7, "c", 100).await;
 
     let table = store.tables.table();
     let rates = tracker.rates().unwrap();
@@ -178,4 +179,28 @@ async fn ordered_rates_handle_skipped_and_new_names() {
     let found = table.iter().skip(1).map(|(name, one)| rate(name, &one));
 
     assert_eq!(found.collect::<Vec<_>>(), [2.0, 5.0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_sequence_is_measured_over_its_own_age() {
+    let (_guard, mut store) = new_store();
+    create(&mut store, 1, "old", 1).await;
+    let (tracker, _tracking) = tracking(&store);
+    tokio::time::sleep(INTERVAL + Duration::from_secs(80)).await;
+    create(&mut store, 2, "new", 1).await;
+    lease(&mut store, 3, "new", 40).await;
+    lease(&mut store, 4, "old", 40).await;
+    let rate = |text| {
+        let sequence = store.tables.table().get(&name(text)).unwrap();
+        let rate = tracker.rates().unwrap().rate(&name(text), &sequence);
+        format!("{rate:.2}")
+    };
+
+    assert_eq!(rate("new"), "40.00", "the window is at least 1 second");
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    assert_eq!([rate("new"), rate("old")], ["2.00", "0.10"]);
+    tokio::time::sleep(INTERVAL).await;
+    assert_eq!(rate("new"), format!("{:.2}", 40.0 / 320.0));
+    tokio::time::sleep(INTERVAL).await;
+    assert_eq!(rate("new"), "0.00");
 }

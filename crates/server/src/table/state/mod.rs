@@ -223,6 +223,12 @@ impl Table {
         self.sequences.len()
     }
 
+    /// Returns the names that were added since the table had `len` sequences. It omits one of them
+    /// for each sequence that was purged since then.
+    pub(crate) fn names_added_since(&self, len: usize) -> impl Iterator<Item = &SequenceName> {
+        self.sequences.names_from_row(len)
+    }
+
     /// Creates an empty table, to be filled from a snapshot.
     pub(crate) fn with_header(header: TableHeader) -> Self {
         Self {

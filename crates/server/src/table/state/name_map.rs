@@ -90,6 +90,11 @@ impl<T: Clone> NameMap<T> {
             .filter_map(|number| self.row(number))
     }
 
+    /// Iterates over the names in the rows from this number on.
+    pub(super) fn names_from_row(&self, first: usize) -> impl Iterator<Item = &SequenceName> {
+        (first..self.len()).filter_map(|number| self.names.get(number))
+    }
+
     /// Returns a map with other values, which shares the memory of the names. Calls `convert` in name
     /// order.
     pub(super) fn map<U: Clone + Default>(

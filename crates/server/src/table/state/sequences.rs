@@ -110,6 +110,10 @@ impl Sequences {
         self.rows.len()
     }
 
+    pub(super) fn names_from_row(&self, first: usize) -> impl Iterator<Item = &SequenceName> {
+        self.rows.names_from_row(first)
+    }
+
     pub(super) fn get(&self, name: &SequenceName) -> Option<Sequence> {
         self.rows.values.get(self.find(name)?).map(Row::sequence)
     }

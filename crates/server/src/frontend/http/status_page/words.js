@@ -36,8 +36,13 @@ export function milliseconds(value) {
 
 // The ratio is a float, so it reaches 1 before a large sequence is exhausted.
 export function percent({ used_ratio: ratio, remaining }) {
-    const parts = Number(remaining) === 0 ? 100 : Math.min(ratio * 100, 99);
-    return 0 < parts && parts < 1 ? "< 1%" : `${Math.floor(parts)}%`;
+    if (Number(remaining) === 0) {
+        return "100%";
+    }
+    // Rounds down by comparing ratios, because 0.29 * 100 is below 29.
+    const nearest = Math.round(ratio * 100);
+    const reached = nearest / 100 <= ratio ? nearest : nearest - 1;
+    return reached === 0 && 0 < ratio ? "< 1%" : `${Math.min(reached, 99)}%`;
 }
 
 // Formats a time layout as the CLI does.
