@@ -91,6 +91,16 @@ async fn page_shows_live_state_and_fails_over() {
         .await;
     page.wait_for("#leader .answer", |text| text.starts_with("Node"))
         .await;
+    assert_eq!(page.run("location.hash").await, "");
+
+    // A later outage of that node is no switch.
+    cluster.start(&[own]).unwrap();
+    page.wait_for("#health", |text| text == "Healthy").await;
+    cluster.kill(&[own]).await.unwrap();
+    let problem = format!("Node {own} is unreachable.");
+    page.wait_for("#problems", |text| text.contains(&problem))
+        .await;
+    assert_eq!(page.text("#trouble").await, "");
 }
 
 #[tokio::test]
@@ -142,6 +152,14 @@ async fn page_marks_a_leader_without_a_quorum_as_status_does() {
 
     page.wait_for(&role, |text| text == "Leader (no quorum)")
         .await;
+    let covers_address = format!(
+        "(role => role.firstChild.getBoundingClientRect().left \
+            < role.previousSibling.getBoundingClientRect().right)(document.querySelector('{role}'))"
+    );
+    for width in [320, 375] {
+        page.set_width(width).await;
+        assert_eq!(page.run(&covers_address).await, false, "at {width} px");
+    }
 }
 
 #[tokio::test]

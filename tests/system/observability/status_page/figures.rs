@@ -167,3 +167,36 @@ async fn percentage_is_rounded_down_exactly() {
         assert_eq!(shown[used], expected, "{used} of 1000");
     }
 }
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn late_response_for_an_earlier_filter_is_ignored() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = start_cluster(directory.path(), ClusterSize::One, program(), &[]).await;
+    create_sequence(&cluster, "albums").await;
+    create_sequence(&cluster, "orders").await;
+    let mut page = Page::open(&cluster.url(1).unwrap()).await;
+    page.wait_for("#sequences", |text| text.contains("orders"))
+        .await;
+    let hold_first_filter = "{ const real = fetch; held = []; \
+        fetch = async (url, options) => { const response = await real(url, options); \
+            if (!url.endsWith('prefix=a')) return response; \
+            const body = await response.json(); \
+            return { ok: true, json: () => new Promise(resolve => held.push(() => resolve(body))) }; }; \
+        type = text => { const filter = document.querySelector('#find'); filter.value = text; \
+            filter.dispatchEvent(new Event('input')); }; \
+        type('a'); }";
+    page.run(hold_first_filter).await;
+    wait_until("the response is held", async || {
+        page.run("held.length").await.as_u64() > Some(0)
+    })
+    .await;
+    page.run("type('o')").await;
+    page.wait_for("#sequences", |text| !text.contains("albums"))
+        .await;
+
+    // The timer runs after the page has handled the response.
+    let release = "held.forEach(release => release()); new Promise(resolve => setTimeout(resolve)) \
+        .then(() => document.querySelector('#sequences td').textContent)";
+    assert_eq!(page.run(release).await, "orders");
+}

@@ -154,6 +154,9 @@ async fn form_at_another_node_explains_the_switch() {
 
     let cause = "Node 1 stopped responding, so this page switched to another node.";
     page.wait_for("#trouble", |text| text == cause).await;
+    let title = page.run("document.title").await;
+    assert_eq!(title, "Not connected – Highwater");
+    assert_eq!(page.run("document.activeElement.id").await, "token");
     sign_in(&mut page, &admin).await;
     page.wait_for("#health", |text| text == "Degraded").await;
 }

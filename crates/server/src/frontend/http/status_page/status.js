@@ -16,6 +16,8 @@ const TOKEN_CODES = ["unauthenticated", "denied"];
 const find = (selector) => document.querySelector(selector);
 // What another member's page goes on with.
 const state = new URLSearchParams(location.hash.slice(1));
+// The node from whose page this one took over, until that node is reachable again.
+let switchedFrom = state.get("from");
 // The events of one node by their ids. Several nodes report the same event, each with its own id and time.
 const record = { node: null, events: new Map() };
 const seen = { cluster: null, samples: null, clusterAt: null, listAt: null, end: summary.stale(null), isStale: false };
@@ -112,7 +114,15 @@ async function look() {
     const ratesOf = ({ id }) => cluster.rates?.find(({ node }) => node === id);
     showCluster({ ...cluster, members: cluster.members.map((member) => withRates({ ...member, ...ratesOf(member) })) });
     const { members, node } = seen.cluster;
-    const gone = members.find((member) => `${member.id}` === state.get("from") && summary.isUnreachable(member, seen.cluster));
+    const gone = members.find((member) => `${member.id}` === switchedFrom && summary.isUnreachable(member, seen.cluster));
+    if (!gone) {
+        switchedFrom = null;
+    }
+    // The URL only has to carry the switch through a sign-in.
+    if (state.has("from")) {
+        state.delete("from");
+        saveState();
+    }
     say(goOn, gone ? `Node ${gone.id} stopped responding, so this page switched to node ${node}.` : "");
     const isStalled = members.some(({ id, disk }) => id === node && disk === "stuck");
     const isLeftBehind = isStalled && !summary.outage(seen.cluster);
@@ -137,12 +147,20 @@ async function recordedSamples() {
     return samples.map((sample) => withRates({ ...sample, at: now - sample.age_ms }));
 }
 
+function saveState() {
+    history.replaceState(null, "", Object.assign(new URL(location), { hash: state }));
+}
+
 async function list() {
     const all = await ranked({});
     seen.listAt = new Date();
     showEnd(summary.end(all.sequences.filter(({ retired }) => !retired)));
     const begin = state.get("find") ?? "";
     const found = begin ? await ranked({ prefix: begin }).catch(nothingFound) : all;
+    // The filter has changed meanwhile, and has a request of its own.
+    if (begin !== (state.get("find") ?? "")) {
+        return;
+    }
     // No longer prefix could find the sequence with exactly this name, so it comes first.
     const isMatch = ({ sequence }) => sequence === begin;
     showSequences(found.sequences.sort((one, other) => isMatch(other) - isMatch(one)));
@@ -222,7 +240,13 @@ async function lookFailed(error) {
     // A node cannot always tell that the token is the cause, so any of its errors shows the form.
     // A token that has worked is not the cause if no node responds.
     const isTokenSuspect = hasToken() && (typeof error.code === "string" || !seen.cluster);
-    find("#token-form").hidden = !needsToken && !isTokenSuspect;
+    const form = find("#token-form");
+    const wasHidden = form.hidden;
+    form.hidden = !needsToken && !isTokenSuspect;
+    // An error that may pass must not interrupt an operator who is using the page.
+    if (wasHidden && (needsToken || !seen.cluster)) {
+        find("#token").focus();
+    }
     showState("#token-rejected", "bad", needsToken && hasToken() ? summary.sentence(error) : "");
     const cause = error instanceof Refused ? summary.sentence(error) : silence();
     say(look, [switched(), needsToken ? "" : cause].filter(Boolean).join(" "));
@@ -241,8 +265,7 @@ function silence() {
 
 // Explains a switch to this node until its first status arrives. A token is not carried to another address.
 function switched() {
-    const from = state.get("from") ?? "";
-    return !seen.cluster && /^\d+$/.test(from) ? `Node ${from} stopped responding, so this page switched to another node.` : "";
+    return !seen.cluster && /^\d+$/.test(switchedFrom ?? "") ? `Node ${switchedFrom} stopped responding, so this page switched to another node.` : "";
 }
 
 async function goOn() {
@@ -259,7 +282,7 @@ async function goOn() {
 find("#find").value = state.get("find") ?? "";
 find("#find").addEventListener("input", ({ target }) => {
     state.set("find", target.value.trim());
-    history.replaceState(null, "", `#${state}`);
+    saveState();
     list().catch(listFailed);
 });
 find("#token-form").addEventListener("submit", (submitted) => {
