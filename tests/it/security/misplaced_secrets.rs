@@ -4,10 +4,10 @@ use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 
-use highwater::client::Client;
 use highwater_common::secrets::TokenSecret;
 use tempfile::TempDir;
 
+use crate::support::client::client_builder;
 use crate::support::node::{highwater_command, run_to_exit};
 
 const ADVICE: &str = "expected the path of a file, but got a secret";
@@ -153,7 +153,7 @@ fn rust_client_omits_tokens_and_passwords_from_its_errors() {
     let token = TokenSecret::generate();
     let token = token.reveal();
     let digits = &token[4..];
-    let builder = |url: &str| Client::builder().nodes(url.split(','));
+    let builder = |url: &str| client_builder(url.split(','));
     let url = "https://node.invalid";
 
     for builder in [
