@@ -127,7 +127,7 @@ test("a change discards the buffer unless it certainly had no effect", async () 
   cluster.setFault(null);
   assert.equal(await photos.nextId(), 5_001n);
   await cluster.client().retire("photos");
-  await client.createSequence("photos", { start: 7_000 });
+  await client.createSequence("photos", { start: 7_000, maxValue: 9_000 });
   assert.equal(await photos.nextId(), 7_000n);
   await client.retire("photos");
   await assert.rejects(photos.nextId(), { code: "retired" });
