@@ -118,6 +118,16 @@ impl Peers {
             )
         })
     }
+
+    /// Returns a finding for each address that a late shard must take on the operator's word.
+    pub(crate) fn unverified(&self) -> impl Iterator<Item = Finding> {
+        self.unknown.iter().map(|address| {
+            Finding::new(
+                format!("no listed shard has recorded {address}, so --forget declares that all unlisted shards are gone"),
+                "if any of them still exists, list it, because its unused ids can repeat the ids that these shards store",
+            )
+        })
+    }
 }
 
 /// Returns whether a database has taken the name and the records of a shard since the last `convert`.

@@ -92,7 +92,9 @@ impl<'a> Comparison<'a> {
             .compare_sequences(groups, shards, client, wanted)
             .await?;
         // For a late shard, `--forget` also names shards that it could not have recorded.
-        if !(comparison.sequences.iter()).any(|it| it.decision.has_unknown_shards) {
+        if (comparison.sequences.iter()).any(|it| it.decision.has_unknown_shards) {
+            comparison.warnings.extend(comparison.peers.unverified());
+        } else {
             comparison.warnings.extend(comparison.peers.unknown());
         }
         Ok(comparison)

@@ -84,6 +84,8 @@ class LateShards(Reports):
         gone = self.converted("--reserve=15m")
         late = self.shard(counted_to(LAST_ID))
 
-        self.assertNotIn("--forget has no effect", self.cluster.convert(late, "--join", "--forget", gone))
+        output = self.cluster.convert(late, "--join", "--forget", gone)
 
+        self.assertIn("--forget declares that all unlisted shards are gone", output)
+        self.assertNotIn("--forget has no effect", output)
         self.assert_shared(late.insert(), above=LAST_ID)
