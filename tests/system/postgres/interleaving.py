@@ -238,7 +238,7 @@ class Scenarios(IdCase):
     def skip_to(self, id):
         """Gives the ids up to this one to another shard."""
         self.foreign_ranges.append(range(self.cluster.mark(self.name) + 1, id + 1))
-        self.cluster.cli("sequence", "advance", self.name, id)
+        self.cluster.cli("sequence", "advance", self.name, id, "--yes")
 
     def start_ranges(self, current_last, spare_last):
         """Gives the buffer two ranges with these last ids, and takes the first id."""
