@@ -253,6 +253,9 @@ class HarmlessEvents(Buffers):
         self.cluster.cli("sequence", "retire", SEQUENCE)
         self.assertRaisesRegex(psycopg.Error, "retired", self.exceed_reserve)
 
-        self.cluster.cli("sequence", "create", SEQUENCE, "--column", "integer")
+        with self.assertRaisesRegex(AssertionError, "omits settings") as caught:
+            self.cluster.cli("sequence", "create", SEQUENCE)
+        hinted = re.search("`highwater (.*) --url", str(caught.exception))[1]
+        self.cluster.cli(*hinted.split())
 
         self.assert_leases()
