@@ -284,11 +284,16 @@ impl Rates {
     }
 
     fn per_second(&self, name: &SequenceName, sequence: &Sequence, then: Option<Mark>) -> f64 {
+        let rise = self.rise(name, sequence, then);
+        // After a large import, most sequences are new and idle. They need no lookup of their age.
+        if rise == 0 {
+            return 0.0;
+        }
         let window = match then {
             Some(_) => self.window,
             None => self.window_since_creation(name),
         };
-        float(self.rise(name, sequence, then)) / window.as_secs_f64()
+        float(rise) / window.as_secs_f64()
     }
 
     /// Returns the part of the window in which the sequence has existed, but at least `WINDOW_MIN`.
