@@ -284,7 +284,7 @@ fn is_date(text: &str) -> bool {
 }
 
 /// Returns whether a year of this century follows a day and a month in either order, or the number
-/// of a month, week or day. A year with 2 digits cannot be told from a day.
+/// of a month, week or day. A year with 2 digits looks the same as a day.
 fn has_year_last(date: &str, this_year: i32) -> bool {
     let digits: String = date.chars().filter(char::is_ascii_digit).collect();
     let is_between_1_and = |limit: u16, place: Range<usize>| {
