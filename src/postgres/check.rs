@@ -104,6 +104,7 @@ pub(crate) async fn run(
     warnings.extend(comparison.peers.unrecorded(surveys));
     warnings.extend(comparison.sequences.iter().filter_map(mixed_settings));
     warnings.extend(comparison.sequences.iter().filter_map(unrecorded_range));
+    warnings.extend(comparison.sequences.iter().flat_map(misplaced_starts));
     let attempts = each(shards.iter().zip(surveys), async |(shard, survey)| {
         let tables = Tables::converted(survey, selection);
         Ok(try_link(shard, survey, &tables, &cluster).await)
@@ -299,6 +300,30 @@ fn unrecorded_range(sequence: &PlannedSequence<'_>) -> Option<Finding> {
     let behind = parts.find(|part| part.recorded_mark().is_some_and(|mark| mark < highest))?;
     let what = "this shard has not recorded the newest range of another, so a recovery could omit that range";
     Some(Finding::new(what, CONVERT_HINT).on(behind.shard()))
+}
+
+/// Returns a warning for each intact native sequence whose `START` is not the middle of its range.
+fn misplaced_starts(sequence: &PlannedSequence<'_>) -> Vec<Finding> {
+    let Some(ranges) = sequence.decision.ranges() else {
+        return Vec::new();
+    };
+    let mut warnings = Vec::new();
+    for (part, local) in sequence.group.locals() {
+        let id = part.id_of(local);
+        let Some(kept) = ranges.kept.get(&id) else {
+            continue;
+        };
+        if ranges.defects.contains_key(&id) || kept.range.sets_start_of(local.sequence) {
+            continue;
+        }
+        let relation = &local.sequence.relation;
+        let what = format!(
+            "the START of {relation} is not the middle of its range, so RESTART IDENTITY or a schema-only copy can repeat its ids"
+        );
+        let warning = Finding::new(what, CONVERT_HINT).caused_by("misplaced start", relation);
+        warnings.push(warning.on(part.shard()));
+    }
+    warnings
 }
 
 /// Returns a warning if only some shards limit the age of a sequence's ids.

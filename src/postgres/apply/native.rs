@@ -42,7 +42,7 @@ pub(super) async fn update_starts(
             continue;
         };
         // The statement would wait for every transaction that has called the sequence.
-        if u64::try_from(local.sequence.start) == Ok(range.start()) {
+        if range.sets_start_of(local.sequence) {
             continue;
         }
         let ddl = Ddl {

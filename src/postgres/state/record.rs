@@ -234,6 +234,11 @@ impl NativeRange {
         self.first + steps.unwrap_or(0) / 2 * self.increment
     }
 
+    /// Returns whether the sequence has the `START` of this range.
+    pub(crate) fn sets_start_of(&self, sequence: &LocalSequence) -> bool {
+        u64::try_from(sequence.start) == Ok(self.start())
+    }
+
     /// Returns whether this very sequence has received the range. Any other one may have been rewound,
     /// or may have an original that still uses the range.
     pub(crate) fn belongs_to(

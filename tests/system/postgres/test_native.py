@@ -1,5 +1,6 @@
 """Tests `highwater postgres convert --native` and `uninstall`."""
 
+import json
 import re
 
 from buffers import Load, restart_nodes
@@ -328,6 +329,22 @@ class Starts(Native):
         self.assertEqual(shard.value(BOUNDS), [first, last])
         shard.run("TRUNCATE photos RESTART IDENTITY")
         self.assert_in_middle(shard, shard.insert())
+
+    def test_check_warns_until_convert_has_corrected_the_start(self):
+        shard = self.shard()
+        self.convert_natively(shard)
+        self.assertEqual(json.loads(self.check(shard, "--json"))["warnings"], [])
+        shard.run(f"ALTER SEQUENCE photos_id_seq START {shard.value(BOUNDS)[0]}")
+
+        with shard.connect() as app, app.transaction():
+            app.execute(f"SELECT nextval('{self.sequence}')")
+            self.cluster.convert(shard, "--lock-timeout", "10ms", code=CONFLICT)
+
+        (warning,) = json.loads(self.check(shard, "--json"))["warnings"]
+        self.assertIn(f"{self.sequence} is not the middle of its range", warning["what"])
+        self.assertIn("highwater postgres convert", warning["hint"])
+        self.convert(shard)
+        self.assertEqual(json.loads(self.check(shard, "--json"))["warnings"], [])
 
     def test_convert_does_not_lock_a_sequence_with_the_right_start(self):
         shard = self.shard()
