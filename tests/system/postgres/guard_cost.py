@@ -7,6 +7,7 @@ import itertools
 import os
 import statistics
 import sys
+from decimal import ROUND_HALF_UP, Context
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,8 @@ TABLES = 1_500
 ROUNDS = 15
 REPEATS = 40
 NUMBERS = itertools.count(1)
+# The page rounds every figure in this way, and the tests of bench/ check its ratios.
+FIGURES = Context(prec=2, rounding=ROUND_HALF_UP)
 NEW_TABLES = """
     CREATE TABLE banded (id bigserial PRIMARY KEY);
     CREATE TABLE marked (id bigserial PRIMARY KEY); COMMENT ON TABLE marked IS 'highwater: local';
@@ -63,8 +66,8 @@ def measure(case: Any) -> None:
     print(f"PostgreSQL {plain.info.parameter_status('server_version')}, {TABLES:,} tables, ms of CPU")
     for name, statement in STATEMENTS.items():
         rounds = [(cpu_ms(plain, statement), cpu_ms(shard, statement)) for _ in range(ROUNDS)]
-        without, guarded = (float(f"{statistics.median(times):.2g}") for times in zip(*rounds))
-        print(f"| {name} | {without:g} | {guarded:g} | {guarded / without:.1f} |")
+        without, guarded = (FIGURES.create_decimal(statistics.median(times)) for times in zip(*rounds))
+        print(f"| {name} | {without} | {guarded} | {FIGURES.divide(guarded, without)} |")
 
 
 def main() -> None:
