@@ -23,6 +23,14 @@ class SchemeSteps:
             self.network.advertised = {proxy.target: address for proxy, address in zip(self.network.proxies, addresses)}
         return addresses
 
+    def do_await_handshake(self) -> None:
+        # A JVM loads its trust store for the first handshake. On a busy machine, that outlasts a short deadline.
+        def has_begun() -> bool:
+            self.run.do_lease(count=1, error="unavailable")
+            return self.network.rejected_handshakes > 0
+
+        wait_until(has_begun)
+
     def do_tried_only_tls(self) -> None:
         def plain_requests() -> list[str]:
             return [host for host in self.network.hosts if host.startswith(host_name(1))]
