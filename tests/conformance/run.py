@@ -6,9 +6,9 @@ import sys
 import tempfile
 import time
 import traceback
+from collections import defaultdict
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from functools import cache
 from pathlib import Path
 
 import tomllib
@@ -154,15 +154,19 @@ def main():
     results = []
     with Case() as case:
         command = client.prepare(case.directory())
-        shared_cluster = cache(lambda size, *serve: ClusterWithTokens(case, size, serve))
+        by_cluster = defaultdict(list)
         for scenario in scenarios:
             if missing := set(scenario.needs) - client.capabilities:
                 print(f"n/a  {scenario} needs {', '.join(sorted(missing))}")
             elif scenario.only not in (None, arguments.client):
                 print(f"n/a  {scenario} runs only with {scenario.only}")
             else:
-                cluster = shared_cluster(scenario.nodes, *scenario.serve)
-                results.append(passes(scenario, cluster, command, client))
+                by_cluster[scenario.nodes, tuple(scenario.serve)].append(scenario)
+        # Idle nodes use CPU time too, so only one of these clusters runs at a time.
+        for (size, serve), group in by_cluster.items():
+            with Case() as cluster_case:
+                cluster = ClusterWithTokens(cluster_case, size, serve)
+                results += [passes(scenario, cluster, command, client) for scenario in group]
     print(f"{arguments.client}: {sum(results)} of {len(results)} scenarios passed")
     return 0 if all(results) else 1
 
