@@ -8,11 +8,11 @@ import shlex
 
 import pymysql
 from recipe import Shards
-from tools import ROOT
+from tools import ROOT, release_files
 
 SCRIPT = "examples/migrate/auto-increment.sh"
 CURRENT = ROOT / SCRIPT
-RELEASED = list(ROOT.glob(f"tests/compat/*/sql/{SCRIPT}"))
+RELEASED = release_files(f"sql/{SCRIPT}")
 FIRST = "shard1/blog"
 BOTH = "shard1/blog shard2/blog"
 FAILURE = 1

@@ -17,6 +17,7 @@ async fn model_counts_only_links_that_must_work() {
 }
 
 #[tokio::test]
+#[ignore = "tests availability: run scripts/test-release"]
 async fn majority_grants_and_status_is_true_under_seeded_faults() {
     // In every checked state of these seeds, a majority has working links.
     let arguments = "--first 6 --seeds 2 --jobs 4 --phase harmful";

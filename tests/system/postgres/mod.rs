@@ -83,7 +83,8 @@ postgres_tests! {
     check_accounts_for_sequences_objects_and_shards: "test_check",
     convert_leaves_no_key_counting_locally: "test_coverage",
     late_shard_needs_the_shards_that_may_hold_its_ids: "test_late_shards",
-    many_schemas_share_a_record: "test_many_schemas",
+    check_finds_stored_ids_in_many_schemas: "test_many_schemas.StoredIds",
+    convert_of_many_schemas_finishes_after_a_kill: "test_many_schemas.Interruptions",
     check_fails_or_damaged_shards_work: "test_damage.RandomDamage",
     #[ignore = "extends the random damage: run scripts/test-release"]
     check_fails_or_damaged_shards_work_with_more_seeds: "test_damage.MoreSeeds",
@@ -134,6 +135,8 @@ postgres_tests! {
     frameworks_work_unchanged_with_native_sequences: "test_native_frameworks",
     #[ignore = "tests a large schema: run scripts/test-release"]
     procedure_fills_many_reserves: "test_reserves.ManyReserves",
+    #[ignore = "tests a large schema: run scripts/test-release"]
+    commands_cost_in_proportion_to_the_schemas: "test_many_schemas.Cost",
     #[ignore = "tests availability: run scripts/test-release"]
     buffers_survive_failed_nodes: "test_outages.ThreeNodes",
     #[ignore = "tests availability: run scripts/test-release"]

@@ -18,7 +18,7 @@ from nodes import PATIENCE, PROGRAM, wait_until
 from orm_support import class_scope
 from postgres import Postgres, programs
 from shards import SCRIPT, take, value
-from tools import ROOT, run
+from tools import ROOT, release_files, run
 
 API = "127.0.0.1:21001"
 ADDRESSES = ["--listen", API, "--peer-listen", "127.0.0.1:21101", "--postgres-listen", "127.0.0.1:21401"]
@@ -789,5 +789,5 @@ def cases_for(archive):
 
 def load_tests(loader, _tests, _pattern):
     """Runs the cases once for each release."""
-    archives = sorted((ROOT / "tests/compat").glob("*/shards.tar.xz"))
+    archives = release_files("shards.tar.xz")
     return loader.suiteClass(loader.loadTestsFromTestCase(cases_for(archive)) for archive in archives)

@@ -13,7 +13,7 @@ from nodes import PATIENCE, Case
 from orm_support import class_scope
 from postgres import Postgres, programs
 from shards import INSERT, ListeningCluster, take, value
-from tools import ROOT
+from tools import ROOT, release_files
 
 
 def release_of(scripts):
@@ -21,7 +21,7 @@ def release_of(scripts):
     return tuple(map(int, scripts.parent.name.split(".")))
 
 
-RELEASES = sorted((ROOT / "tests/compat").glob("*/sql"), key=release_of)
+RELEASES = sorted(release_files("sql"), key=release_of)
 # The names that the manual documents. The other objects in the schema may change.
 PUBLIC_ROUTINES = ["next_id", "test_connection", "read_marks", "keep_tables", "switch_defaults", "drop_plan"]
 PUBLIC_ROUTINES += ["discard", "reserves", "inline_next_id", "repair_sequences", "fill_reserves"]

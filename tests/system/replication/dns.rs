@@ -98,6 +98,7 @@ async fn wait_for_status(what: &str, condition: impl Fn(&str) -> bool) {
 }
 
 #[tokio::test]
+#[ignore = "tests availability: run scripts/test-release"]
 async fn cluster_forms_and_fails_over_while_dns_is_slow_or_down() {
     // Private mounts and a private network.
     if !enter("-mn") {

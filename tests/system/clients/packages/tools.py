@@ -1,5 +1,6 @@
 """Locates and runs the tools that scripts/test-system installs."""
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -10,6 +11,13 @@ MODULES = TOOLS / "node/node_modules"
 TSC = MODULES / ".bin/tsc"
 # Where the Debian package installs the pages that error messages name. Each client's package must state it.
 INSTALLED_MANUAL = "/usr/share/doc/highwater"
+
+
+def release_files(pattern):
+    """Returns the matching files in the directories of the releases in tests/compat, except those of omitted releases."""
+    omitted = os.environ.get("HIGHWATER_TEST_OMITTED_RELEASES", "").split()
+    releases = [release for release in (ROOT / "tests/compat").glob("*/") if release.name not in omitted]
+    return sorted(file for release in releases for file in release.glob(pattern))
 
 
 def run(*command, **options):

@@ -21,20 +21,24 @@ use crate::support::node::{
     Node, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
 };
 use crate::support::protocols::address;
+use crate::support::settings::setting;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The address of node 1 in the cluster file of each fixture.
 const FIRST_NODE_URL: &str = "http://127.0.0.1:21001";
 
-/// Returns `first` and every later release that has a directory in `tests/compat`.
+/// Returns `first` and every later release that has a directory in `tests/compat`, except the
+/// omitted releases.
 fn releases_since(first: &str) -> Vec<String> {
     let version = |name: &str| -> Option<Vec<u32>> {
         name.split('.').map(|part| part.parse().ok()).collect()
     };
+    let omitted: String = setting("OMITTED_RELEASES").unwrap_or_default();
     let entries = fs::read_dir(format!("{ROOT}/tests/compat")).unwrap();
     let mut releases: Vec<String> = entries
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .filter(|name| version(name).is_some())
+        .filter(|name| !omitted.split_whitespace().any(|release| release == name))
         .collect();
     releases.sort_by_key(|name| version(name));
     let position = releases.iter().position(|name| name == first);
