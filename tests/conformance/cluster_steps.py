@@ -117,7 +117,11 @@ class ClusterSteps:
     def has_met_other(self) -> bool:
         """On a busy machine, a hedge can end a call before the other cluster gets a request. Failures then lead to it."""
         if not self.addresses.foreign.routes:
-            self.run.do_fault("drop_request", times=len(self.addresses.nodes))
+            if self.run.scenario.leases_only:
+                # A failure at such a proxy would tell the client that its cluster has stopped. A hedge does not.
+                self.run.do_fault("hang", times=1)
+            else:
+                self.run.do_fault("drop_request", times=len(self.addresses.nodes))
             self.do_granted_by("original")
             self.run.do_heal()
         return bool(self.addresses.foreign.routes)
