@@ -2,9 +2,6 @@
 
 Only a sequence that has never granted an id or been advanced is rejected. A table may store higher ids on purpose,
 such as imported rows, and a worker's restart must not fail because of them.
-
-Only a column that is unique by itself is checked. With a key such as (tenant, number), each tenant may have its own
-sequence, which starts below the numbers of other tenants.
 """
 
 from __future__ import annotations
@@ -26,19 +23,22 @@ _used: WeakSet[BaseSequence] = WeakSet()
 def take_id(
     handle: BaseSequence,
     take: Callable[[], int],
-    is_unique: Callable[[], bool],
     show: Callable[[Any, float], SequenceInfo],
     read_highest: Callable[[int], tuple[str, object]],
+    may_share_ids: Callable[[], bool] = lambda: False,
 ) -> int:
     """Returns the result of `take`, unless that would start the sequence at or below a stored id.
 
-    `is_unique` returns whether the column is unique by itself. `show` reads the sequence with a client and a deadline.
-    `read_highest` returns the name of the table and its highest id up to a limit, or None if that is unknown.
+    `show` reads the sequence with a client and a deadline. `read_highest` returns the name of the table and its highest
+    id up to a limit, or None if that is unknown.
+
+    `may_share_ids` returns whether other sequences may store the same ids in the column, which skips the check. With
+    the key (shop, number) and a sequence per shop, each new sequence starts below the numbers of other shops.
     """
     if handle in _used:
         return take()
     client: Any = handle._client
-    info = _unused_counter(client, show) if is_unique() else None
+    info = None if may_share_ids() else _unused_counter(client, show)
     if info is not None and info["next"] is not None:
         # The sequence cannot reach higher ids, such as those in the bands of a MySQL migration.
         limit = min(info["max_value"], _BIGINT_MAX)

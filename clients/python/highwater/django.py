@@ -229,7 +229,6 @@ class IdField(_BigIntegerField):
         value = take_id(
             handle,
             handle.next_id,
-            is_unique=lambda: self.unique or (self.name,) in self._unique_keys(),
             show=lambda client, deadline: client.show(self.sequence, deadline),
             read_highest=lambda limit: (self.model._meta.db_table, self._read_highest(instance, limit)),
         )

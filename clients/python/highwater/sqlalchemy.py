@@ -54,9 +54,9 @@ def id_default(sequence: _Sequence | Callable[[], _Sequence]) -> Callable[[Defau
         return take_id(
             handle,
             lambda: _next_id(context, handle),
-            is_unique=lambda: _is_unique(_current_column(context)),
             show=lambda client, deadline: _show(context, client, handle.name, deadline),
             read_highest=lambda limit: _read_highest(context, limit),
+            may_share_ids=lambda: callable(sequence) and not _is_unique(_current_column(context)),
         )
 
     _defaults.add(next_id)
@@ -98,6 +98,8 @@ def _is_unique(column: Any) -> bool:
 def _read_highest(context: Any, limit: int) -> tuple[str, object]:
     """Returns the name of the current column's table, and its highest id up to `limit`, or None if that is unknown."""
     column = _current_column(context)
+    if column is None:
+        return "", None
     connection = context.root_connection
     # The column's own type may convert its values, and may be too narrow for a parameter with the limit.
     query = sa.select(sa.func.max(column, type_=sa.BigInteger)).where(column <= sa.literal_column(str(int(limit))))

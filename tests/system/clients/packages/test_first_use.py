@@ -151,27 +151,32 @@ class Cases(StoredTable):
 class KeyCases(StoredTable):
     """A subclass declares a table with the columns `id` and `shop` in each way that its ORM offers.
 
-    `shared` and `unique` return functions that insert a row. Only the ids of the latter are unique by themselves.
+    `shared` and `unique` return functions that insert a row from one fixed sequence. Only the ids of the latter are unique
+    by themselves.
     """
 
     def setUp(self):
         super().setUp()
         self.sql(f"ALTER TABLE {self.name} DROP CONSTRAINT {self.name}_pkey, ADD shop int, ADD row_id serial")
 
-    def test_id_that_is_unique_per_shop_starts_below_the_ids_of_other_shops(self):
-        for case, insert in self.shared().items():
+    def test_fixed_sequence_above_the_stored_ids_works_with_every_key(self):
+        for case, insert in [*self.shared().items(), *self.unique().items()]:
             with self.subTest(case):
-                self.assertEqual(insert(self.new_sequence()), 1)
+                self.sql(f"DELETE FROM {self.name} WHERE id > {STORED}")
+                self.assertEqual(insert(self.new_sequence(start=STORED + 1)), STORED + 1)
 
-    def test_id_that_is_unique_by_itself_is_checked(self):
-        errors = (highwater.HighwaterError, sa.exc.StatementError)
-        for case, insert in self.unique().items():
-            with self.subTest(case), self.assertRaisesRegex(errors, "would start at 1"):
-                insert(self.new_sequence())
+    def test_fixed_sequence_is_checked_with_every_key(self):
+        for case, insert in [*self.shared().items(), *self.unique().items()]:
+            with self.subTest(case):
+                self.assert_is_checked(insert)
 
-    def new_sequence(self):
+    def assert_is_checked(self, insert):
+        with self.assertRaisesRegex((highwater.HighwaterError, sa.exc.StatementError), "would start at 1"):
+            insert(self.new_sequence())
+
+    def new_sequence(self, **settings):
         name = next(names)
-        self.ids.create_sequence(name)
+        self.ids.create_sequence(name, **settings)
         return name
 
 
@@ -204,6 +209,16 @@ class DjangoKeys(KeyCases, Case):
 
 
 class SqlAlchemyKeys(KeyCases, Case):
+    def test_sequence_that_is_chosen_per_row_starts_below_the_ids_of_other_shops(self):
+        for case, insert in self.shared().items():
+            with self.subTest(case):
+                self.assertEqual(insert(self.new_sequence(), is_per_row=True), 1)
+
+    def test_sequence_that_is_chosen_per_row_is_checked_if_the_id_is_unique_by_itself(self):
+        for case, insert in self.unique().items():
+            with self.subTest(case):
+                self.assert_is_checked(partial(insert, is_per_row=True))
+
     def shared(self):
         return {
             "primary key": partial(self.insert, [sa.PrimaryKeyConstraint("shop", "id")]),
@@ -223,8 +238,9 @@ class SqlAlchemyKeys(KeyCases, Case):
             "partial index": partial(self.insert, [sa.Index("key", "id", unique=True, postgresql_where="shop > 0")]),
         }
 
-    def insert(self, keys, sequence, **options):
-        column = sa.Column("id", sa.BigInteger, default=id_default(self.ids.sequence(sequence)), **options)
+    def insert(self, keys, sequence, is_per_row=False, **options):
+        handle = self.ids.sequence(sequence)
+        column = sa.Column("id", sa.BigInteger, default=id_default((lambda: handle) if is_per_row else handle), **options)
         table = sa.Table(self.name, sa.MetaData(), column, sa.Column("shop", sa.Integer), *keys)
         with sa.create_engine(url("psycopg", "postgres"), poolclass=sa.NullPool).begin() as connection:
             return connection.scalar(table.insert().values(shop=2).returning(column))
