@@ -8,6 +8,7 @@ from typing import Any
 from node import Node
 from oracle import Oracle
 
+DAILY_PREFIX = "day:"
 SETTINGS = ("start", "increment", "max_value", "cache", "max_lease", "time")
 # A restore's estimate need not cover a sequence that has ever had fewer ids left.
 FEW_IDS = 10**7
@@ -27,14 +28,15 @@ class Change:
 
 
 class Deployment:
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, rule_increment: int) -> None:
         self.node = node
+        self.rule_increment = rule_increment
         self.oracle = Oracle()
         self.sequences: dict[str, Sequence] = {}
         # The block size with which the application of each sequence is configured.
         self.block_sizes: dict[str, int] = {}
-        # The range that each idempotency key has received from this cluster.
-        self.keyed_ranges: dict[tuple[str, str], tuple[int, int]] = {}
+        # The increment that the current step asks for. It becomes the block size if the step creates the sequence.
+        self.requested_increment: int | None = None
         self.changes_since_backup: list[Change] = []
         self.needs_floor: set[str] = set()
         self.purged: set[str] = set()
@@ -59,9 +61,18 @@ class Deployment:
             if change.position is not None or definition(change.before) != definition(change.after):
                 self.changes_since_backup.append(change)
             if is_active(change.after) and not is_active(change.before):
-                self.block_sizes[name] = int(change.after["increment"])
+                self.block_sizes[name] = self.new_block_size(name)
             if change.after and (change.after.get("time") or int(change.after["remaining"]) < FEW_IDS):
                 self.needs_floor.add(name)
+
+    def request_increment(self, name: str, increment: int | str | None) -> None:
+        """Records a step's increment. An operator who names none does not reconfigure the application."""
+        self.requested_increment = int(increment or self.block_sizes.get(name, 1))
+
+    def new_block_size(self, name: str) -> int:
+        """Returns the block size of a sequence that the current step has created, without asking the node."""
+        automatic = self.rule_increment if name.startswith(DAILY_PREFIX) else 1
+        return self.requested_increment or self.block_sizes.get(name, automatic)
 
     def receive(self, name: str, first: int, last: int) -> None:
         if name not in self.sequences:

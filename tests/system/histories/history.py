@@ -11,11 +11,11 @@ from random import Random
 
 import runbooks
 import steps
-from deployment import Deployment
+from deployment import DAILY_PREFIX, Deployment
 from node import Node, Refused
 from oracle import Violation
 
-DAILY_NAME = f"{steps.DAILY_PREFIX}20240101"
+DAILY_NAME = f"{DAILY_PREFIX}20240101"
 NAMES = ("photos", "photos", "albums", DAILY_NAME)
 
 Action = Callable[[Deployment, Random, str], None]
@@ -82,8 +82,9 @@ def draw_steps(site: Deployment, seed: int) -> Iterator[Step]:
 def play(program: str, seed: int, chosen: Iterable[Step] | None = None) -> Result:
     """Plays the steps of the seed, or else the chosen ones, until the first violation."""
     with tempfile.TemporaryDirectory(prefix="highwater-history-") as directory:
-        node = Node(program, Path(directory), f"{steps.DAILY_PREFIX}* increment={50 if seed % 2 else 1}")
-        site = Deployment(node)
+        rule_increment = 50 if seed % 2 else 1
+        node = Node(program, Path(directory), f"{DAILY_PREFIX}* increment={rule_increment}")
+        site = Deployment(node, rule_increment)
         result = Result(trace=node.trace)
         try:
             runbooks.start_cluster(site)
@@ -100,6 +101,7 @@ def play(program: str, seed: int, chosen: Iterable[Step] | None = None) -> Resul
 
 def play_step(site: Deployment, step: Step, result: Result) -> None:
     result.steps.append(step)
+    site.requested_increment = None
     try:
         step.action(site, Random(step.seed), step.name)
         result.successes[step.action] += 1

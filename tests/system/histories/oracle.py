@@ -1,7 +1,7 @@
 """Records the ids that are in use, and detects a repeat.
 
-The oracle knows none of Highwater's rules. It sees only the ids that applications receive, and the marks that the
-operator declares.
+The oracle knows none of Highwater's rules. It sees only the ids that applications receive, and the marks and block
+sizes that the operator declares.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 
 class Violation(Exception):
-    """A repeated id, or a crash of the binary."""
+    """A repeated id, a wrong replay, a server error or a crash of the binary."""
 
 
 @dataclass(frozen=True)
@@ -27,6 +27,7 @@ class Oracle:
     def __init__(self) -> None:
         self._uses: dict[str, list[Use]] = defaultdict(list)
         self._chosen_next: dict[str, list[int]] = defaultdict(list)
+        self._keyed_ranges: dict[tuple[str, str], tuple[int, int]] = {}
 
     def receive(self, name: str, first: int, last: int, block_size: int) -> None:
         """Records a range. Hibernate uses the `block_size` ids that end at each value, as far as they are positive."""
@@ -38,6 +39,19 @@ class Oracle:
                 received = f"the block {lowest} to {first}" if use.last < first else f"the range {first} to {last}"
                 raise Violation(f"{name}: {received} overlaps {use.first} to {use.last}, which {use.source}")
         self._uses[name].append(Use(lowest, last, "an application received"))
+
+    def is_replay(self, name: str, key: str, granted: tuple[int, int] | None) -> bool:
+        """Records the range that a keyed lease returned, or None if it was rejected. A retry must get the first range."""
+        first = self._keyed_ranges.get((name, key))
+        if first and granted != first:
+            raise Violation(f"{name}: the retry of {key} got {granted or 'an error'} instead of {first}")
+        if granted:
+            self._keyed_ranges[name, key] = granted
+        return first is not None
+
+    def forget_keys(self) -> None:
+        """Records that a new cluster has replaced the one that knew the idempotency keys."""
+        self._keyed_ranges.clear()
 
     def declare(self, name: str, mark: int) -> None:
         """Records that every positive id up to `mark` is in use."""

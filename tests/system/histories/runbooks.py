@@ -80,7 +80,7 @@ def restore(site: Deployment, random: Random, lacking: list[Change]) -> None:
             raise Violation("a sufficient restore was refused") from None
 
     node.start()
-    site.keyed_ranges.clear()
+    site.oracle.forget_keys()
     site.is_restore_pending = True
     save_first_backup(site)
     # The new backup lacks these changes too.
@@ -147,7 +147,7 @@ def move(site: Deployment, random: Random, name: str) -> None:
         with suppress(Refused):
             purge_through(site, purged)
             site.stopped.remove(purged)
-    site.keyed_ranges.clear()
+    site.oracle.forget_keys()
     site.is_restore_pending = False
     site.sequences = node.sequences()
     save_first_backup(site)

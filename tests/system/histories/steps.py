@@ -8,10 +8,9 @@ from __future__ import annotations
 from random import Random
 from typing import Any
 
-from deployment import Deployment, flags, settings_of
+from deployment import DAILY_PREFIX, Deployment, flags, settings_of
 from node import Refused
 
-DAILY_PREFIX = "day:"
 # A purge needs a later name that stays active.
 TODAY = f"{DAILY_PREFIX}20240131"
 INCREMENTS = (1, 1, 2, 7, 50, 50, 50)
@@ -63,11 +62,16 @@ def keyed_lease(site: Deployment, random: Random, name: str) -> None:
     # With so few keys, many requests are retries.
     count = random.choice([1, 3, 20])
     key = f"key-{count}"
-    grant = site.node.http("POST", f"/v1/sequences/{name}/leases", {"count": count}, key)
-    granted = (int(grant["first"]), int(grant["last"]))
-    if site.keyed_ranges.get((name, key)) != granted:
-        site.keyed_ranges[name, key] = granted
-        site.receive(name, *granted)
+    # A retry can also follow its lease directly, as after a lost response.
+    for _ in range(random.choice([1, 2])):
+        try:
+            grant = site.node.http("POST", f"/v1/sequences/{name}/leases", {"count": count}, key)
+        except Refused:
+            site.oracle.is_replay(name, key, None)
+            raise
+        granted = (int(grant["first"]), int(grant["last"]))
+        if not site.oracle.is_replay(name, key, granted):
+            site.receive(name, *granted)
 
 
 def redis_lease(site: Deployment, random: Random, name: str) -> None:
@@ -101,29 +105,30 @@ def postgres_lease(site: Deployment, random: Random, name: str) -> None:
 
 def create(site: Deployment, random: Random, name: str) -> None:
     settings = draw_settings(site, random, name)
-    block_size = site.block_sizes.get(name)
+    site.request_increment(name, settings.get("increment"))
     if random.random() < 0.7:
         site.node.cli("sequence", "create", name, *flags(settings))
     else:
         site.node.http("PUT", f"/v1/sequences/{name}", settings)
-    site.observe()
-    # An operator who names no increment does not reconfigure the application. In SQL, that means an increment of 1.
-    if block_size and "increment" not in settings:
-        site.block_sizes[name] = block_size
 
 
 def mysql_create(site: Deployment, random: Random, name: str) -> None:
     settings = draw_settings(site, random, name)
     if random.random() < 0.7:
+        # In SQL, a statement without an increment asks for 1.
+        site.request_increment(name, settings.get("increment", 1))
         site.node.mysql(f"CREATE SEQUENCE `{name}`{sql_options(settings)}")
     else:
+        site.request_increment(name, 1)
         columns = "id bigint NOT NULL AUTO_INCREMENT PRIMARY KEY, stub char(1)"
         site.node.mysql(f"CREATE TABLE `{name}` ({columns}) AUTO_INCREMENT={settings.get('start') or 1}")
 
 
 def postgres_create(site: Deployment, random: Random, name: str) -> None:
     condition = random.choice(["", "", "", "IF NOT EXISTS "])
-    site.node.postgres(f'CREATE SEQUENCE {condition}"{name}"{sql_options(draw_settings(site, random, name))}')
+    settings = draw_settings(site, random, name)
+    site.request_increment(name, settings.get("increment", 1))
+    site.node.postgres(f'CREATE SEQUENCE {condition}"{name}"{sql_options(settings)}')
 
 
 def retire(site: Deployment, random: Random, name: str) -> None:
@@ -201,6 +206,7 @@ def import_list(site: Deployment, random: Random, name: str) -> None:
     mark = near_mark(site, random, name)
     has_settings = site.state(name) == "missing" or random.random() < 0.2
     settings = draw_settings(site, random, name) if has_settings else {}
+    site.request_increment(name, settings.get("increment"))
     row = {"sequence": name, "at_least": mark, **settings}
     header = ",".join(row).replace("time", "time_layout")
     import_file(site, name, mark, site.node.write("marks.csv", f"{header}\n{','.join(map(str, row.values()))}\n"))
@@ -220,7 +226,9 @@ def import_dump(site: Deployment, random: Random, name: str) -> None:
         f"CREATE TABLE `{name}` (`id` bigint NOT NULL AUTO_INCREMENT, PRIMARY KEY (`id`)) AUTO_INCREMENT={mark + 1};\n"
         "-- Dump completed\n"
     )
-    import_file(site, name, mark, site.node.write("dump.sql", random.choice([postgres, postgres, mysql])))
+    dump = random.choice([postgres, postgres, mysql])
+    site.request_increment(name, increment if dump == postgres else None)
+    import_file(site, name, mark, site.node.write("dump.sql", dump))
 
 
 def import_file(site: Deployment, name: str, mark: int, file: str) -> None:

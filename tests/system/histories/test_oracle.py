@@ -35,3 +35,13 @@ class OracleTest(unittest.TestCase):
         self.assertRaises(Violation, self.oracle.receive, "photos", 209, 209, 50)
         self.oracle.receive("photos", 210, 210, 50)
         self.assertRaises(Violation, self.oracle.receive, "photos", 259, 259, 50)
+
+    def test_retry_must_get_its_first_range_until_the_cluster_is_replaced(self):
+        self.assertFalse(self.oracle.is_replay("photos", "key", None))
+        self.assertFalse(self.oracle.is_replay("photos", "key", (1, 3)))
+        self.assertFalse(self.oracle.is_replay("albums", "key", (4, 6)))
+        self.assertTrue(self.oracle.is_replay("photos", "key", (1, 3)))
+        for granted in [(4, 6), None]:
+            self.assertRaises(Violation, self.oracle.is_replay, "photos", "key", granted)
+        self.oracle.forget_keys()
+        self.assertFalse(self.oracle.is_replay("photos", "key", (7, 9)))
