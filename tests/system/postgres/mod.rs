@@ -72,6 +72,8 @@ postgres_tests! {
     reserves_are_full_before_an_outage: "test_reserves.Reserves",
     #[ignore = "tests availability: run scripts/test-release"]
     reserve_covers_an_outage: "test_outages.OneNode",
+    #[ignore = "follows a page: run scripts/test-release"]
+    dump_of_a_schema_is_restored_in_place: "test_schema_restore",
     dump_of_converted_tables_gives_their_stored_ids: "test_converted_dump",
 
     convert_handles_common_schemas: "test_convert.Schemas",

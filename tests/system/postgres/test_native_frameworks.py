@@ -8,6 +8,9 @@ import sys
 import threading
 
 from conversion import CHECK_FAILED, Conversion, Database
+from pages import section, span
+from postgres import programs
+from shard_pages import RUNBOOKS
 from tools import run
 
 # Each program gets the server's directory, the database, the table and an action. `insert` prints the ids of its new rows.
@@ -126,6 +129,24 @@ else:
     if action == "load without reset":
         connection.ops.sequence_reset_sql = lambda *_: []
     call_command("loaddata", "rows.json")
+"""
+DJANGO_SITES = """
+import sys
+import django
+from django.conf import settings
+from django.core.management import call_command
+
+_, host, database, _, action = sys.argv
+address = {"ENGINE": "django.db.backends.postgresql", "HOST": host, "NAME": database, "USER": "app"}
+settings.configure(DATABASES={"default": address}, INSTALLED_APPS=["django.contrib.sites"], SITE_ID=1)
+django.setup()
+
+if action == "create":
+    call_command("migrate")
+elif action == "flush":
+    call_command("flush", interactive=False)
+else:
+    call_command("sqlsequencereset", "sites")
 """
 JPA = """
 import java.util.Map;
@@ -359,3 +380,56 @@ class Django(Loader):
         self.check(*self.shards, code=CHECK_FAILED)
         self.convert(*self.shards)
         self.assertNotIn(id, self.insert(lower))
+
+
+class DjangoResets(Framework):
+    """Follows the steps for fixtures with the commands that reset the sequence of `django_site`."""
+
+    SITES = "SELECT coalesce(array_agg(id), '{}') FROM django_site"
+
+    def setUp(self):
+        super().setUp()
+        self.deploy(sys.executable, "application.py", source=DJANGO_SITES)
+        self.convert(*self.shards, "--native", "--prefix", f"{self.table}.")
+
+    def copy(self):
+        copy = Database(self, "SELECT")
+        dump = self.app / "dump"
+        run(programs() / "pg_dump", "-Fc", "-f", dump, self.shards[0].address())
+        run(programs() / "pg_restore", "--exit-on-error", "-d", copy.address(), dump)
+        return copy
+
+    def remove_bounds(self, *databases):
+        step = span(section(RUNBOOKS, "Load fixtures"), "ALTER SEQUENCE")
+        for database in databases:
+            database.run(step.replace("photos", "django_site"))
+
+    def add_site(self, database):
+        return database.value("INSERT INTO django_site (domain, name) VALUES (gen_random_uuid(), '') RETURNING id")
+
+    def assert_works_after_the_steps(self, reset):
+        shard = self.shards[0]
+        copy = self.copy()
+        for database in (shard, copy):
+            self.assertRaisesRegex(AssertionError, "out of bounds", reset, database)
+        earlier = self.add_site(self.shards[1])
+
+        self.remove_bounds(*self.shards, copy)
+        reset(shard)
+        reset(copy)
+        self.convert(*self.shards)
+
+        self.check(*self.shards)
+        self.assertEqual([shard.value(self.SITES), copy.value(self.SITES)], [[1], [1]])
+        self.assert_shared(earlier, *map(self.add_site, self.shards))
+        self.assertEqual(self.add_site(copy), 2)
+
+    def test_flush(self):
+        self.add_site(self.shards[0])
+        self.assert_works_after_the_steps(lambda database: self.act(database, "flush"))
+
+    def test_sqlsequencereset(self):
+        def reset(database):
+            run(programs() / "psql", "-X", "-v", "ON_ERROR_STOP=1", database.address("app"), input=self.act(database, "sql"))
+
+        self.assert_works_after_the_steps(reset)
