@@ -16,12 +16,16 @@ async fn model_counts_only_links_that_must_work() {
     assert_unittest_passes(Path::new(TESTS), "test_model", &[]).await;
 }
 
+// In every checked state of the seeds 6 and 7, a majority has working links.
 #[tokio::test]
-#[ignore = "tests availability: run scripts/test-release"]
 async fn majority_grants_and_status_is_true_under_seeded_faults() {
-    // In every checked state of these seeds, a majority has working links.
-    let arguments = "--first 6 --seeds 2 --jobs 4 --phase harmful";
-    assert_cases_pass(&Vec::from_iter(arguments.split(' '))).await;
+    assert_cases_pass(&["--first=6", "--seeds=1", "--jobs=2", "--phase=harmful"]).await;
+}
+
+#[tokio::test]
+#[ignore = "extends the seeded faults: run scripts/test-release"]
+async fn majority_grants_and_status_is_true_with_another_seed() {
+    assert_cases_pass(&["--first=7", "--seeds=1", "--jobs=2", "--phase=harmful"]).await;
 }
 
 // A node that waits for a CPU causes an election, so only one cluster runs at a time.

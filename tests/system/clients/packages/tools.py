@@ -1,6 +1,5 @@
 """Locates and runs the tools that scripts/test-system installs."""
 
-import os
 import subprocess
 from pathlib import Path
 
@@ -14,10 +13,8 @@ INSTALLED_MANUAL = "/usr/share/doc/highwater"
 
 
 def release_files(pattern):
-    """Returns the matching files in the directories of the releases in tests/compat, except those of omitted releases."""
-    omitted = os.environ.get("HIGHWATER_TEST_OMITTED_RELEASES", "").split()
-    releases = [release for release in (ROOT / "tests/compat").glob("*/") if release.name not in omitted]
-    return sorted(file for release in releases for file in release.glob(pattern))
+    """Returns the matching files in the directories of the releases in tests/compat."""
+    return sorted(ROOT.glob(f"tests/compat/*/{pattern}"))
 
 
 def run(*command, **options):

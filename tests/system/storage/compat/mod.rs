@@ -21,24 +21,20 @@ use crate::support::node::{
     Node, run_to_exit, serve_args, wait_until, wait_until_ready, with_args,
 };
 use crate::support::protocols::address;
-use crate::support::settings::setting;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The address of node 1 in the cluster file of each fixture.
 const FIRST_NODE_URL: &str = "http://127.0.0.1:21001";
 
-/// Returns `first` and every later release that has a directory in `tests/compat`, except the
-/// omitted releases.
+/// Returns `first` and every later release that has a directory in `tests/compat`.
 fn releases_since(first: &str) -> Vec<String> {
     let version = |name: &str| -> Option<Vec<u32>> {
         name.split('.').map(|part| part.parse().ok()).collect()
     };
-    let omitted: String = setting("OMITTED_RELEASES").unwrap_or_default();
     let entries = fs::read_dir(format!("{ROOT}/tests/compat")).unwrap();
     let mut releases: Vec<String> = entries
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .filter(|name| version(name).is_some())
-        .filter(|name| !omitted.split_whitespace().any(|release| release == name))
         .collect();
     releases.sort_by_key(|name| version(name));
     let position = releases.iter().position(|name| name == first);
@@ -46,7 +42,7 @@ fn releases_since(first: &str) -> Vec<String> {
 }
 
 /// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
-/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.11.0. All have later entries in sled, and the last
+/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.12.0. All have later entries in sled, and the last
 /// ones only in the journal. The nodes dial their recorded addresses, so the test runs in a private
 /// network.
 #[tokio::test]
