@@ -46,13 +46,14 @@ ROW_MARKS = {
     "tickets": 120,
     "public.orders:qualified": 130,
 }
-# These rows fail until they are imported with the marks of their fallbacks, because their tables have other rows.
+# These rows fail until they are imported with the marks of their fallbacks.
 FALLBACK_MARKS = {
     "invoices:bare": 20,
     "invoices:written": 30,
     "invoices:othercase": 40,
     "invoices:shared": 70,
     "orders:shared": 70,
+    "numbered:1": 110,
 }
 # The table, the condition and the next id of each row, in the order of the updates. None is error 1146.
 ROWS = [

@@ -63,20 +63,31 @@ async fn assert_continues(fixture: &TestCluster, key: &str, mark: u8) {
 async fn upgraded_node_uses_the_same_sequence_for_a_row_or_fails() {
     let mut fixture = TestCluster::with_program(older(), OPTIONS).await;
     import(&fixture, "Bare", 10).await;
-    assert_eq!(increment(&fixture, 1, "Bare").await, Ok(11));
+    // The older version may take this id from the fallback.
+    let first = increment(&fixture, 1, "Bare").await;
 
     restart_with(&mut fixture, 1, program(), OPTIONS).await;
     fixture.all_ready().await;
 
-    assert_continues(&fixture, "Bare", 11).await;
-    import(&fixture, "t:bare", 3).await;
     let error = increment(&fixture, 1, "Bare").await.unwrap_err();
-    assert!(
-        error.contains("up to 15, which is ahead of t:bare"),
-        "{error}"
-    );
+    let mark = first.unwrap_or(10);
+    let facts = format!("may have used Bare up to {mark};");
+    assert!(error.contains(&facts), "{error}");
+    // An older node can pass the mark in the error before the operator imports it.
+    let lease = "/v1/sequences/Bare/leases?count=4&timeout=30s";
+    assert_eq!(request(&fixture.url(2), "POST", lease, "").await.0, 201);
+    import(&fixture, "t:bare", mark).await;
+    for node in [1, 2] {
+        let error = increment(&fixture, node, "Bare").await.unwrap_err();
+        assert!(error.contains("which is ahead of t:bare"), "{error}");
+    }
     import(&fixture, "t:bare", 15).await;
     for (key, mark) in [("Bare", 15), ("new", 0), ("007", 0)] {
         assert_continues(&fixture, key, mark).await;
     }
+
+    restart_with(&mut fixture, 1, older(), OPTIONS).await;
+    fixture.all_ready().await;
+
+    assert_continues(&fixture, "Bare", 19).await;
 }

@@ -97,7 +97,7 @@ pub struct ProtocolConfig {
     /// Whether the Leaf and TinyId listeners use plain HTTP, on any address and even if the node has
     /// a certificate.
     pub segment_plain_http: bool,
-    /// The tables whose counter rows use only the sequence `table:key`.
+    /// The tables whose counter rows ignore the sequences that are named after the table or the key.
     pub mysql_exact_rows: Vec<String>,
 }
 

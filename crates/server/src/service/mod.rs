@@ -87,7 +87,6 @@ use self::key_shares::KeyShares;
 use self::name_gate::NameGate;
 use self::quota::Quotas;
 use self::ranking::Rankings;
-use self::spellings::FallbackLog;
 use crate::batcher;
 use crate::config::{AutoCreate, Protocol};
 use crate::consensus::Consensus;
@@ -173,8 +172,6 @@ pub(crate) struct Service {
     auto_create: AutoCreate,
     /// Limits auto-create by non-admin tokens.
     names: NameGate,
-    /// Warns about counter rows that use a fallback name.
-    fallback_log: FallbackLog,
     /// The choices of names that [`Service::resolve`] has logged recently.
     logged_choices: Mutex<LogThrottle>,
     /// The new counter rows that [`Service::resolve`] has warned about recently.
@@ -204,7 +201,6 @@ impl Service {
             grant_log: components.grant_log,
             auto_create: components.auto_create,
             names: NameGate::default(),
-            fallback_log: FallbackLog::default(),
             logged_choices: Mutex::default(),
             logged_same_numbers: Mutex::default(),
             stopping: components.stopping,

@@ -11,11 +11,11 @@
 //!   and [`Service::confirm`] repeats it on a linearizable read after the grant. If it still holds,
 //!   every table that has the new sequence also has this grant.
 //!
-//! A MySQL row may use a fallback only while no row of its table has a sequence, and never if its key
-//! is a number above 1. A fallback is always provisional, so a stale table cannot hide such a sequence.
+//! A MySQL row never takes ids from a *fallback*, which is named after only its table or its key.
+//! Nodes before 0.13.0 do, also during a rolling upgrade, so the row's sequence must be past those
+//! names too.
 
 mod conflict;
-mod fallback_log;
 mod lookalike;
 
 use std::collections::BTreeSet;
@@ -26,8 +26,6 @@ use tokio::time::Instant;
 use tracing::Level;
 
 pub(crate) use self::conflict::NameConflict;
-use self::conflict::NoFallback;
-pub(super) use self::fallback_log::FallbackLog;
 use super::{Permission, RequestContext, Service, ServiceError};
 use crate::config::Protocol;
 use crate::table::Table;
@@ -51,14 +49,10 @@ pub(crate) struct Row {
     pub(crate) own: SequenceName,
     /// `table:7` for the key `'007'`. It equals `own` for other keys, and with `--mysql-exact-rows`.
     pub(crate) unpadded: SequenceName,
-    /// The other names that the row may have used, such as the table's or the key's. A table in
-    /// `--mysql-exact-rows` has none.
-    pub(crate) fallbacks: Vec<SequenceName>,
-    /// `table:`, with which the own name of each row starts. `None` if that is not a valid name.
-    pub(crate) prefix: Option<SequenceName>,
+    /// The other names that the row may have used: its fallbacks, and `table:Key` in the client's
+    /// letter case. A table in `--mysql-exact-rows` has none.
+    pub(crate) others: Vec<SequenceName>,
     pub(crate) key_type: KeyType,
-    /// The key's value if it is an integer, whatever its type.
-    pub(crate) number: Option<i128>,
 }
 
 /// The type with which a client has sent a row's key.
@@ -85,16 +79,6 @@ pub(crate) struct Choice {
     /// The highest position among the counter's other names.
     floor: Option<Floor>,
     is_provisional: bool,
-}
-
-/// The names of a counter according to one table.
-#[derive(Debug)]
-struct Names {
-    /// The listed names, and for a counter row also their other letter cases.
-    all: Vec<SequenceName>,
-    /// A spelling of `table:` under which a row of the counter's MySQL table has a sequence of its
-    /// own, or had one.
-    used_prefix: Option<SequenceName>,
 }
 
 /// The highest id that a counter may have received under another name.
@@ -124,23 +108,29 @@ impl Spellings {
         let mut listed = Vec::new();
         if let Self::Row(row) = self {
             listed.push(row.unpadded.clone());
-            listed.extend_from_slice(&row.fallbacks);
+            listed.extend_from_slice(&row.others);
         }
         listed.push(self.own().clone());
         listed.extend(source::alias(self.own()));
         listed
     }
 
-    /// Looks up the counter's names.
-    fn names(&self, table: &Table) -> Names {
-        let listed = self.listed();
-        match self {
-            Self::Named(_) => Names {
-                all: listed,
-                used_prefix: None,
-            },
-            Self::Row(row) => row.search(table, &listed),
+    /// Returns the listed names, and for a counter row also their other letter cases.
+    fn names(&self, table: &Table) -> Vec<SequenceName> {
+        let mut names = self.listed();
+        if let Self::Row(_) = self {
+            let mut searched = BTreeSet::new();
+            let distinct = names
+                .iter()
+                .filter(|name| searched.insert(name.as_str().to_ascii_lowercase()));
+            let variants = Vec::from_iter(distinct.flat_map(|name| in_any_case(table, name)));
+            names.extend(variants);
         }
+        names
+    }
+
+    fn is_fallback(&self, name: &SequenceName) -> bool {
+        matches!(self, Self::Row(row) if !row.is_own(name))
     }
 
     /// Returns the counter's sequence, or the name that it would get, and any reason not to use it.
@@ -150,12 +140,12 @@ impl Spellings {
         has_rule: impl Fn(&SequenceName) -> bool,
     ) -> (Choice, Option<NameConflict>) {
         let names = self.names(table);
-        let name = match self.known_name(table, &names.all) {
+        let name = match self.known_name(table, &names) {
             Some(name) => name.clone(),
             None => self.new_name(has_rule),
         };
         let choice = Choice {
-            floor: highest_other(table, &names.all, &name),
+            floor: highest_other(table, &names, &name),
             is_provisional: self.can_be_overturned(table, &name),
             name,
         };
@@ -187,7 +177,8 @@ impl Spellings {
 
     /// Returns the name for a counter without a sequence: the first that a rule can create.
     fn new_name(&self, has_rule: impl Fn(&SequenceName) -> bool) -> SequenceName {
-        let by_rule = self.listed().into_iter().find(has_rule);
+        let mut listed = self.listed().into_iter();
+        let by_rule = listed.find(|name| !self.is_fallback(name) && has_rule(name));
         by_rule.unwrap_or_else(|| self.own().clone())
     }
 
@@ -203,7 +194,12 @@ impl Spellings {
     }
 
     /// Returns the reason, if any, why the chosen sequence could repeat the counter's ids.
-    fn conflict(&self, table: &Table, names: &Names, choice: &Choice) -> Option<NameConflict> {
+    fn conflict(
+        &self,
+        table: &Table,
+        names: &[SequenceName],
+        choice: &Choice,
+    ) -> Option<NameConflict> {
         // The state machine rejects the lease with its own error.
         if table.is_purged(&choice.name) {
             return None;
@@ -216,10 +212,17 @@ impl Spellings {
             let name = self.own().clone();
             return Some(NameConflict::BothActive { name, other });
         }
-        if let Self::Row(row) = self
-            && let Some(conflict) = row.borrowing(table, names, choice)
+        // A new sequence would restart a row that has used a fallback.
+        let mut fallbacks = names.iter().filter(|name| self.is_fallback(name));
+        if !is_active_or_lost(table, &choice.name)
+            && let Some(fallback) = fallbacks.find(|name| is_active_or_lost(table, name))
         {
-            return Some(conflict);
+            let floor = choice.floor.as_ref();
+            return Some(NameConflict::RowWithoutSequence {
+                name: self.own().clone(),
+                other: floor.map_or(fallback, |floor| &floor.name).clone(),
+                mark: floor.map(|floor| floor.mark),
+            });
         }
         choice.behind(position(table, &choice.name))
     }
@@ -235,32 +238,6 @@ impl Spellings {
 }
 
 impl Row {
-    /// Finds the other letter cases of the listed names.
-    ///
-    /// Every lease comes here. The search for the row's own names passes through its table's prefix,
-    /// so it finds the other rows without a further lookup.
-    fn search(&self, table: &Table, listed: &[SequenceName]) -> Names {
-        let alias = self.prefix.as_ref().and_then(source::alias);
-        let prefixes = self.prefix.iter().chain(&alias);
-        let prefixes = Vec::from_iter(prefixes.map(|prefix| (prefix, in_any_case(table, prefix))));
-        let mut all = listed.to_vec();
-        let mut searched = BTreeSet::new();
-        for name in listed {
-            if !searched.insert(name.as_str().to_ascii_lowercase()) {
-                continue;
-            }
-            let with_prefix = prefixes.iter().find_map(|(prefix, spellings)| {
-                let key = name.as_str().strip_prefix(prefix.as_str())?;
-                Some(followed_by(table, spellings.clone(), key))
-            });
-            all.extend(with_prefix.unwrap_or_else(|| in_any_case(table, name)));
-        }
-        Names {
-            all,
-            used_prefix: prefixes.into_iter().flat_map(|(_, found)| found).next(),
-        }
-    }
-
     /// Returns whether the name has both the row's table and its key.
     fn is_own(&self, name: &SequenceName) -> bool {
         let is_name = |own: &SequenceName| own.as_str().eq_ignore_ascii_case(name.as_str());
@@ -270,58 +247,17 @@ impl Row {
         source::alias(&self.own).is_some_and(|alias| is_name(&alias))
     }
 
-    /// Returns the reason, if any, why the row must have a sequence of its own.
-    fn no_fallback(&self, table: &Table, names: &Names) -> Option<NoFallback> {
-        // The row is hardly its table's only one, and a dump creates the table's sequence from
-        // `AUTO_INCREMENT`, which counts the rows.
-        if self.number.is_some_and(|number| number > 1) {
-            return Some(NoFallback::KeyAboveOne);
-        }
-        // The table has one counter per row, so the import has probably missed this one.
-        let prefix = names.used_prefix.as_ref()?;
-        Some(NoFallback::OtherRow(
-            table.first_with_prefix(prefix).cloned(),
-        ))
-    }
-
-    /// Returns the conflict if the row would take its ids from a fallback, but must not. It has the
-    /// highest mark that the row may have reached.
-    fn borrowing(&self, table: &Table, names: &Names, choice: &Choice) -> Option<NameConflict> {
-        if self.is_own(&choice.name) {
-            return None;
-        }
-        // The state machine rejects the lease with its own error.
-        if table.get(&choice.name).is_some_and(|found| found.retired) {
-            return None;
-        }
-        let reason = self.no_fallback(table, names)?;
-        let mut other = &choice.name;
-        let mut mark = position(table, other);
-        if let Some(floor) = &choice.floor
-            && mark < Some(floor.mark)
-        {
-            other = &floor.name;
-            mark = Some(floor.mark);
-        }
-        Some(NameConflict::RowWithoutSequence {
-            name: self.own.clone(),
-            reason,
-            other: other.clone(),
-            mark,
-        })
-    }
-
-    /// Returns `table:key` if the row must use it instead of a fallback.
+    /// Returns `table:key` if the row must use it instead of its other names.
     fn name_with_key(&self, table: &Table, names: &[SequenceName]) -> Option<&SequenceName> {
-        if is_active(table, &self.own) {
+        if is_active_or_lost(table, &self.own) {
             return Some(&self.own);
         }
-        // A floor shows that the row's own sequence existed before a restore.
-        if table.restore_steps().floor(&self.own).is_some() {
-            return Some(&self.own);
-        }
-        // The row may have used any of several fallbacks, so it needs a sequence that is past all.
         let active: BTreeSet<_> = names.iter().filter(|name| is_active(table, name)).collect();
+        // A fallback may be another counter, such as that of the table's primary keys.
+        if active.iter().any(|name| !self.is_own(name)) {
+            return Some(&self.unpadded);
+        }
+        // The row may have used any of several spellings, so it needs a sequence that is past all.
         if active.len() > 1 {
             return Some(&self.unpadded);
         }
@@ -468,15 +404,11 @@ impl Service {
         }
         let tables = self.consensus.tables();
         let conflict = tables.with_table(|table| choice.recheck(spellings, table, range));
-        reject(context, choice, conflict)?;
-        if let Spellings::Row(row) = spellings {
-            self.fallback_log.record(row, &choice.name);
-        }
-        Ok(())
+        reject(context, choice, conflict)
     }
 }
 
-/// Returns a conflict as an error, without a mark or a row's name that the caller may not read.
+/// Returns a conflict as an error, without a mark that the caller may not read.
 fn reject(
     context: RequestContext<'_>,
     choice: &Choice,
@@ -494,17 +426,6 @@ fn reject(
             .is_err()
     {
         *mark = None;
-    }
-    if let NameConflict::RowWithoutSequence {
-        reason: NoFallback::OtherRow(row),
-        ..
-    } = &mut conflict
-    {
-        row.take_if(|row| {
-            caller
-                .check_sequence(Permission::ReadSequence, row)
-                .is_err()
-        });
     }
     Err(Box::new(conflict).into())
 }
@@ -530,6 +451,11 @@ fn is_active(table: &Table, name: &SequenceName) -> bool {
     table.get(name).is_some_and(|found| !found.retired)
 }
 
+/// Returns whether the sequence is active, or a restore has left only its floor.
+fn is_active_or_lost(table: &Table, name: &SequenceName) -> bool {
+    is_active(table, name) || table.restore_steps().floor(name).is_some()
+}
+
 /// Returns the highest id that may have been issued under a name. A sequence that starts at 1 has
 /// none until it is used.
 fn position(table: &Table, name: &SequenceName) -> Option<u64> {
@@ -546,13 +472,8 @@ fn in_any_case(table: &Table, name: &SequenceName) -> Vec<SequenceName> {
     let Some(first) = characters.next() else {
         return Vec::new();
     };
-    let starts = with_character(table, [""], first);
-    followed_by(table, starts, characters.as_str())
-}
-
-/// Appends `text` in any letter case, and returns the results with which a known name starts.
-fn followed_by(table: &Table, mut starts: Vec<SequenceName>, text: &str) -> Vec<SequenceName> {
-    for character in text.chars() {
+    let mut starts = with_character(table, [""], first);
+    for character in characters {
         if starts.is_empty() {
             break;
         }

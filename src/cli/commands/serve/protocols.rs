@@ -24,8 +24,8 @@ pub(super) struct ProtocolOptions {
     /// Serve the MySQL protocol (ticket tables and sequences) at this address
     #[arg(long, value_name = "ADDR", env = "HIGHWATER_MYSQL_LISTEN", help_heading = PROTOCOLS)]
     mysql_listen: Option<Address>,
-    /// Tables whose counter rows use only the sequence table:key, and ignore sequences named after
-    /// the table or the key; import every row first
+    /// Tables whose counter rows ignore sequences named after the table or the key; import every
+    /// row first
     #[arg(long, value_name = "TABLE,…", env = "HIGHWATER_MYSQL_EXACT_ROWS", help_heading = PROTOCOLS,
         value_delimiter = ',', value_parser = parse_table)]
     mysql_exact_rows: Vec<String>,

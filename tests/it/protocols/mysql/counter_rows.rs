@@ -8,7 +8,6 @@ use super::packets::Client;
 use crate::support::examples::{assert_prints, console_examples, read_section, run};
 use crate::support::protocols::{Server, suggested_commands};
 
-const FALLBACK_WARNING: &str = "takes its ids from a fallback";
 const SAME_NUMBER_WARNING: &str = "has the same number as its key";
 
 async fn start(options: &[&str], marks: &str) -> (Server, Client) {
@@ -31,22 +30,27 @@ async fn row_works_with_one_sequence_or_if_its_own_is_not_behind() {
 }
 
 #[tokio::test]
-async fn row_keeps_its_fallback_in_a_table_without_row_sequences_and_a_rule_creates_new_rows() {
-    let marks = "plain,10 plain2:1,5 plain.x:1,5 Bare,20 t:6,30 gone,40";
-    let (server, mut client) = start(&[], marks).await;
+async fn statement_uses_its_own_sequence_and_a_rule_creates_a_row_without_a_fallback() {
+    let marks = "plain,10 plain:1,10 t:6,30 public.t:9,35 gone,40 low,3 t:low,3 single,80";
+    let (server, mut client) = start(&["--auto-create-prefix=u:Big*"], marks).await;
     server.cli("sequence retire gone").await;
 
-    for (table, key, expected) in [
-        ("plain", "1", Ok(11)),
-        ("plain", "0", Ok(12)),
-        ("plain", "'01'", Ok(13)),
-        ("counters", "'BARE'", Ok(21)),
-        ("t", "'006'", Ok(31)),
-        ("t", "7", Ok(1)),
-        ("t", "'gone'", Err("retired")),
-        ("plain2", "7", Err("unknown_sequence")),
+    for (table, condition, expected) in [
+        ("plain", "WHERE k = 1", Ok(11)),
+        ("plain", "WHERE k = '01'", Ok(12)),
+        ("t", "WHERE k = '006'", Ok(31)),
+        ("t", "WHERE k = '+6'", Ok(32)),
+        ("t", "WHERE k = 9", Ok(36)),
+        ("t", "WHERE k = 'low'", Ok(4)),
+        ("t", "WHERE k = 7", Ok(1)),
+        ("t", "WHERE k = 'new'", Ok(1)),
+        ("u", "WHERE k = 'Big'", Ok(1)),
+        ("single", "WHERE stub = 'a'", Ok(81)),
+        ("single", "", Ok(82)),
+        ("t", "WHERE k = 'gone'", Err("retired")),
+        ("other", "WHERE k = 7", Err("unknown_sequence")),
     ] {
-        let update = format!("UPDATE {table} SET n = LAST_INSERT_ID(n + 1) WHERE k = {key}");
+        let update = format!("UPDATE {table} SET n = LAST_INSERT_ID(n + 1) {condition}");
         match (client.insert_id(&update).await, expected) {
             (Err(error), Err(code)) => assert!(error.contains(code), "{error}"),
             (id, _) => assert_eq!(id, expected.map_err(str::to_owned), "{update}"),
@@ -55,32 +59,43 @@ async fn row_keeps_its_fallback_in_a_table_without_row_sequences_and_a_rule_crea
 }
 
 #[tokio::test]
-async fn row_without_a_sequence_fails_until_it_is_imported_unless_it_may_be_the_only_row() {
-    let marks = "t,45 t:6,9 Acme,50 u,60 U:6,9 v,70 public.v:6,9 w,80 w:6,9 x,90 y,100";
+async fn row_with_a_fallback_fails_until_it_is_imported() {
+    let marks = "one,10 zero,15 Bare,20 Two,30 TWO,5 t,45 t:6,9 Acme,50 x,90 y,100";
     let (server, mut client) = start(&[], marks).await;
-    server.cli("sequence retire w:6").await;
 
-    for (table, key, own, reason, other, mark) in [
-        ("t", "'ACME'", "t:acme", "t:6 counts", "Acme", 50),
-        ("t", "'00'", "t:00", "t:6 counts", "t", 45),
-        ("u", "1", "u:1", "U:6 counts", "u", 60),
-        ("v", "1", "v:1", "public.v:6 counts", "v", 70),
-        ("w", "1", "w:1", "w:6 counts", "w", 80),
-        ("x", "2", "x:2", "its key is above 1", "x", 90),
-        ("y", "'008'", "y:008", "its key is above 1", "y", 100),
+    for (table, key, own, other, mark) in [
+        ("one", "1", "one:1", "one", 10),
+        ("zero", "0", "zero:0", "zero", 15),
+        ("counters", "'BARE'", "counters:bare", "Bare", 20),
+        ("t", "'two'", "t:two", "Two", 30),
+        ("t", "'ACME'", "t:acme", "Acme", 50),
+        ("t", "'00'", "t:00", "t", 45),
+        ("x", "2", "x:2", "x", 90),
+        ("y", "'008'", "y:008", "y", 100),
     ] {
         let update = format!("UPDATE {table} SET n = LAST_INSERT_ID(n + 1) WHERE k = {key}");
 
         let error = client.insert_id(&update).await.unwrap_err();
 
         assert!(error.contains(&format!("row {own} has no")), "{error}");
-        assert!(error.contains(&format!("because {reason}")), "{error}");
         assert!(error.contains(&format!("{other} up to {mark};")), "{error}");
+        // With only that flag, a rule would restart the row.
+        assert!(!error.contains("--mysql-exact-rows"), "{error}");
         let list = format!("sequence,at_least\n{own},{mark}");
         fs::write(server.path("own.csv"), list).unwrap();
         server.cli("sequence import own.csv").await;
         assert_eq!(client.insert_id(&update).await, Ok(mark + 1));
     }
+}
+
+#[tokio::test]
+async fn row_without_a_valid_name_of_its_own_does_not_use_its_fallback() {
+    let key = "k".repeat(127);
+    let (_server, mut client) = start(&[], &format!("{key},10")).await;
+
+    let error = client.increment(&format!("'{key}'")).await.unwrap_err();
+
+    assert!(error.contains("is not a valid sequence name"), "{error}");
 }
 
 #[tokio::test]
@@ -97,7 +112,7 @@ async fn documented_merge_keeps_one_counter_for_a_row_and_other_clients() {
     let (server, mut client) = start(&[], "photos,2 t:albums,9").await;
     let update = "UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = 'photos'";
     let error = client.insert_id(update).await.unwrap_err();
-    assert!(error.contains("must change to the row's name"), "{error}");
+    assert!(error.contains("merge the two names"), "{error}");
 
     server.cli("sequence create t:photos").await;
     server.cli("sequence retire photos").await;
@@ -109,18 +124,21 @@ async fn documented_merge_keeps_one_counter_for_a_row_and_other_clients() {
 }
 
 #[tokio::test]
-async fn rule_does_not_create_the_fallback_of_a_row_if_another_row_has_a_sequence() {
-    let (_server, mut client) = start(&["--auto-create-prefix=acme*"], "u:north,9").await;
+async fn rule_creates_neither_a_fallback_nor_a_row_that_has_one() {
+    let (server, mut client) = start(&["--auto-create-prefix=acme*"], "other,9").await;
+    server.cli("sequence create unused").await;
 
     let update = "UPDATE u SET n = LAST_INSERT_ID(n + 1) WHERE k = 'acme'";
     let error = client.insert_id(update).await.unwrap_err();
+    assert!(error.contains("unknown_sequence"), "{error}");
 
-    assert!(error.contains("row u:acme has no"), "{error}");
+    let error = client.increment("'unused'").await.unwrap_err();
+    assert!(error.contains("may have used unused;"), "{error}");
 }
 
 #[tokio::test]
 async fn row_behind_another_of_its_names_fails_until_its_own_is_advanced() {
-    let marks = "t:low,3 low,10 Two,20 TWO,5 t,30 t:1,17 t:8,9 cached,50";
+    let marks = "t:low,3 low,10 t:Two,20 t:TWO,5 t,30 t:1,17 t:8,9 cached,50";
     let (server, mut client) = start(&[], marks).await;
     server.cli("sequence create t:cached --cache 100").await;
     server.cli("lease t:cached").await;
@@ -180,37 +198,6 @@ async fn documented_separation_continues_a_row_above_all_its_ids_with_its_limit(
     assert_eq!(client.insert_id(update).await, Ok(46));
     let shown = server.cli("sequence show orders:7").await;
     assert!(shown.contains("max_value  2147483647"), "{shown}");
-}
-
-#[tokio::test]
-async fn node_warns_once_per_table_whose_rows_use_a_fallback() {
-    let marks = "t,40 acme,50 own:7,60 own:Zed,70 single,80";
-    let (mut server, mut client) = start(&["--auto-create-prefix=own:*"], marks).await;
-
-    for (table, condition, id) in [
-        ("t", "WHERE k = 1", 41),
-        ("t", "WHERE k = 0", 42),
-        ("shops", "WHERE k = 'Acme'", 51),
-        ("own", "WHERE k = 7", 61),
-        ("own", "WHERE k = '007'", 62),
-        ("own", "WHERE k = 'zed'", 71),
-        ("own", "WHERE k = 'new'", 1),
-        ("single", "WHERE stub = 'a'", 81),
-        ("single", "", 82),
-    ] {
-        let update = format!("UPDATE {table} SET n = LAST_INSERT_ID(n + 1) {condition}");
-        assert_eq!(client.insert_id(&update).await, Ok(id), "{update}");
-    }
-
-    server.stop().await;
-    let log = server.node.log();
-    let warnings: Vec<_> = log
-        .lines()
-        .filter(|line| line.contains(FALLBACK_WARNING))
-        .collect();
-    assert_eq!(warnings.len(), 2, "{log}");
-    assert!(warnings[0].contains("t:1"), "{log}");
-    assert!(warnings[1].contains("shops:acme"), "{log}");
 }
 
 #[tokio::test]

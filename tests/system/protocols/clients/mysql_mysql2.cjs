@@ -14,8 +14,8 @@ async function main([host, port, ca, password = "unused"]) {
   for (const method of ["query", "execute"]) {
     const [ticket] = await connection[method]("REPLACE INTO Tickets64 (stub) VALUES (?)", ["a"]);
     const last = await value(method, "SELECT LAST_INSERT_ID()");
-    const update = "UPDATE counters SET id = LAST_INSERT_ID(id + ?) WHERE name = ?";
-    const [block] = await connection[method](update, [10, "Tickets64"]);
+    const update = "UPDATE Tickets64 SET id = LAST_INSERT_ID(id + ?) WHERE stub = ?";
+    const [block] = await connection[method](update, [10, "a"]);
     const next = await value(method, "SELECT NEXTVAL(Tickets64)");
     const error = await connection[method]("INSERT INTO missing VALUES ()").catch((e) => e);
     console.log(`${ticket.insertId} ${last} ${block.insertId} ${next} ${error.errno}`);

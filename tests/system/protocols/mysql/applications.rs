@@ -59,7 +59,7 @@ async fn connection_that_has_taken_no_id_has_no_last_insert_id() {
 }
 
 #[tokio::test]
-async fn counter_row_has_one_sequence_per_table_and_key_unless_the_key_has_its_own() {
+async fn counter_row_has_one_sequence_per_table_and_key() {
     let server = Server::start(&["--auto-create-prefix", "invoices:*,orders:* start=100"]).await;
     server.cli("sequence create older --start 7").await;
     let mut console = Console::open(&arguments(&server, None));
@@ -83,7 +83,7 @@ async fn counter_row_has_one_sequence_per_table_and_key_unless_the_key_has_its_o
             (&update("invoices", "shop_id = '007'"), "id 2"),
             (&update("invoices", "version = 7"), "error 1235"),
             (&update("invoices", "shop = 'older'"), "error 1103"),
-            (&update("refunds", "shop = 'older'"), "id 7"),
+            (&update("refunds", "shop = 'older'"), "error 1103"),
             (&update("refunds", "shop = 'acme'"), "error 1146"),
         ],
     )

@@ -1,5 +1,6 @@
 //! Unmodified clients, without security and with TLS and a token.
 
+use std::fs;
 use std::process::Stdio;
 
 use tokio::process::Command;
@@ -70,22 +71,27 @@ async fn error_of(mut command: Command) -> String {
 }
 
 #[tokio::test]
-async fn error_of_a_row_names_another_row_only_if_the_token_may_read_it() {
+async fn row_needs_its_own_scope_and_its_error_has_only_a_mark_that_the_token_may_read() {
     let server = Server::start_secure(&[]).await;
-    server.cli("sequence create t").await;
-    server.cli("sequence create t:acme").await;
-    let update = "UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = 1";
+    server.cli("sequence create t --start 42").await;
+    let update = "UPDATE t SET n = LAST_INSERT_ID(n + 1) WHERE k = 1; SELECT LAST_INSERT_ID()";
 
-    for (name, scope, reason) in [
-        ("wide", "lease:t*", "t:acme counts as a row"),
-        ("narrow", "lease:t", "its table has sequences for rows"),
+    for (name, scope, expected) in [
+        ("both", "lease:t*", "may have used t up to 41;"),
+        ("rows", "lease:t:*", "may have used t;"),
+        ("table", "lease:t", "required scope lease:t:1"),
     ] {
         let token = server.create_token(name, &format!("--scope {scope}")).await;
 
         let error = error_of(mariadb(&server, Some(&token), update)).await;
 
-        assert!(error.contains(reason), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
+
+    fs::write(server.path("row.csv"), "sequence,at_least\nt:1,41").unwrap();
+    server.cli("sequence import row.csv").await;
+    let token = server.token("rows");
+    assert_eq!(run(&mut mariadb(&server, Some(&token), update)).await, "42");
 }
 
 #[tokio::test]

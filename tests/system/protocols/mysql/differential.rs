@@ -120,17 +120,17 @@ const DIFFERENT: &[[&str; 3]] = &[
     [
         "SELECT NEXTVAL(other.photos) a",
         "error 4091",
-        "a bigint: [[6]]",
+        "a bigint: [[1]]",
     ],
     [
         "SELECT NEXT 10 VALUES FROM photos",
         "error 1064",
-        "nextval bigint: [[7]]",
+        "nextval bigint: [[2]]",
     ],
     [
         "SELECT NEXT VALUE FROM photos",
         "error 1064",
-        "nextval bigint: [[17]]",
+        "nextval bigint: [[12]]",
     ],
     [
         "CREATE SEQUENCE s START 10 INCREMENT 5; SELECT NEXTVAL(s) a",
@@ -203,6 +203,7 @@ async fn results_match_mariadb_except_for_the_documented_differences() {
     database.recreate("tickets", counters).await;
     server.cli("sequence create counter").await;
     server.cli("sequence create photos").await;
+    server.cli("sequence create counters:photos").await;
     server.cli("sequence create tallies:albums").await;
     let mut real = Console::open(&[database.socket.display().to_string()]);
     let mut ours = Console::open(&arguments(&server, None));

@@ -217,6 +217,7 @@ async fn counter_rows_return_their_next_ids_under_each_name() {
         let (_node, url) = fixture.start_node("rows", &options).await;
 
         let port = address(&fixture.path("rows"), "mysql").port().to_string();
+        let mut imported = Vec::new();
         for row in list(&fixture.expected["rows"]) {
             let query = format!("{}; SELECT LAST_INSERT_ID()", text(&row["update"]));
             let update = || {
@@ -236,12 +237,14 @@ async fn counter_rows_return_their_next_ids_under_each_name() {
             }
             let mut output = update().await;
             let mut expected = row["id"].as_u64();
-            // The row has used a fallback, although other rows of its table have sequences.
+            // The row has no sequence, and the release has given it ids from a fallback.
             let error = String::from_utf8_lossy(&output.stderr).into_owned();
             if let Some((_, facts)) = error.split_once("the row ") {
                 let (own, facts) = facts.split_once(' ').unwrap();
                 let (_, facts) = facts.split_once(" up to ").unwrap();
-                let (mark, _) = facts.split_once(';').unwrap();
+                let (mark, fix) = facts.split_once("; ").unwrap();
+                assert!(fix.starts_with("import the row with that sequence's mark"));
+                imported.push(own.to_owned());
                 let import = ["sequence", "import", "-", "--url", &url];
                 let list = format!("sequence,at_least\n{own},{mark}");
                 assert_eq!(highwater_with_stdin(&import, &list).exit, 0, "{error}");
@@ -258,6 +261,9 @@ async fn counter_rows_return_their_next_ids_under_each_name() {
                 None => assert!(error.contains("ERROR 1146"), "{query}: {id}{error}"),
             }
         }
+        let with_fallback = "invoices:bare invoices:written invoices:othercase invoices:shared \
+                             orders:shared numbered:1";
+        assert_eq!(imported.join(" "), with_fallback, "{release}");
     }
 }
 

@@ -180,15 +180,14 @@ impl Increment {
         };
         let folded = text.to_ascii_lowercase();
         let own = format!("{table}:{folded}");
-        let number = key.integer().ok();
-        let mut names = match (key, number) {
+        let (mut unpadded, mut others) = match (key, key.integer().ok()) {
             // '007' may be the row 7 of an integer column, and may have used the table's sequence.
             (_, Some(number)) if !column.to_ascii_lowercase().contains("version") => {
-                vec![format!("{table}:{number}"), table.clone()]
+                (format!("{table}:{number}"), vec![table.clone()])
             }
             // One character would be a stub.
             (Value::Decimal(written) | Value::Text(written), None) if written.len() > 1 => {
-                vec![own.clone(), format!("{table}:{text}"), folded, text]
+                (own.clone(), vec![format!("{table}:{text}"), folded, text])
             }
             _ => {
                 let detail = "the key must be a name of 2 or more characters, or a number that is not a version";
@@ -200,24 +199,19 @@ impl Increment {
             }
         };
         if session.has_exact_rows(table) {
-            names = vec![own.clone()];
+            unpadded.clone_from(&own);
+            others.clear();
         }
-        // A fallback can be a valid name even if `table:key` is too long.
-        let mut valid = names.iter().filter_map(|name| sequence_name(name).ok());
-        let unpadded = match valid.next() {
-            Some(name) => name,
-            None => sequence_name(&own)?,
-        };
+        let unpadded = sequence_name(unpadded)?;
         Ok(Spellings::Row(Row {
+            // The key '+7' has a valid name only as a number.
             own: sequence_name(own).unwrap_or_else(|_| unpadded.clone()),
             unpadded,
-            fallbacks: valid.collect(),
-            prefix: sequence_name(format!("{table}:")).ok(),
+            others: others.iter().flat_map(sequence_name).collect(),
             key_type: match key {
                 Value::Integer(_) | Value::Decimal(_) => KeyType::Number,
                 Value::Text(_) | Value::Null => KeyType::Text,
             },
-            number,
         }))
     }
 }

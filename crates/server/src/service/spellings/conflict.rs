@@ -3,8 +3,6 @@
 //! They suggest no command. The fix depends on whether the names are one counter, which only the
 //! operator knows, and neither an advance nor a creation can be undone.
 
-use std::fmt;
-
 use highwater_common::sequence::SequenceName;
 
 /// The reason why a counter's sequence could repeat the counter's ids.
@@ -22,14 +20,9 @@ pub(crate) enum NameConflict {
         /// `None` if the caller may not read the other sequence.
         mark: Option<u64>,
     },
-    #[error(
-        "the row {name} has no active sequence, and needs one because {reason}; it may have \
-         used {other}{}",
-        up_to(*mark)
-    )]
+    #[error("the row {name} has no active sequence, and may have used {other}{}", up_to(*mark))]
     RowWithoutSequence {
         name: SequenceName,
-        reason: NoFallback,
         other: SequenceName,
         /// `None` if the other sequence is unused, or the caller may not read it.
         mark: Option<u64>,
@@ -44,24 +37,6 @@ pub(crate) enum NameConflict {
     Changed,
 }
 
-/// The reason why a MySQL row must not take its ids from a fallback.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum NoFallback {
-    KeyAboveOne,
-    /// Another row has a sequence. Its name is `None` if it is purged, or the caller may not read it.
-    OtherRow(Option<SequenceName>),
-}
-
-impl fmt::Display for NoFallback {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::KeyAboveOne => f.write_str("its key is above 1"),
-            Self::OtherRow(Some(name)) => write!(f, "{name} counts as a row of its table"),
-            Self::OtherRow(None) => f.write_str("its table has sequences for rows"),
-        }
-    }
-}
-
 impl NameConflict {
     pub(crate) fn hint(&self) -> &'static str {
         match self {
@@ -70,10 +45,12 @@ impl NameConflict {
                  (MySQL rows then need --mysql-exact-rows); first read \
                  docs/guide/protocols.md#name-conflicts"
             }
+            // The row would restart if the operator only added `--mysql-exact-rows`.
             Self::RowWithoutSequence { .. } => {
                 "import the row with that sequence's mark, or with its value in MySQL if that is \
-                 higher; other clients that use that sequence as the same counter must change to \
-                 the row's name; first read docs/reference/mysql.md#separate-the-rows"
+                 higher; if other clients use that sequence as the same counter, merge the two \
+                 names instead; tokens need a scope for the row's name; first read \
+                 docs/reference/mysql.md#separate-the-rows"
             }
             Self::Lookalike { .. } => {
                 "merge the names if they are one counter; only for two counters, use highwater \

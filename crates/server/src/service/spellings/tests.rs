@@ -10,7 +10,7 @@ use crate::table::{Command, GrantPart, ImportPart, NameRange, NamedSettings, Out
 
 /// A counter with all its sequences, and the ways in which clients write it. The first of several
 /// names is the own name of a row.
-const COUNTERS: [(&[&str], &[&[&str]]); 6] = [
+const COUNTERS: [(&[&str], &[&[&str]]); 4] = [
     (&["x1", "public.x1"], &[&["x1"], &["public.x1"]]),
     (
         &["t:k1", "t:K1", "k1", "K1"],
@@ -21,8 +21,6 @@ const COUNTERS: [(&[&str], &[&[&str]]); 6] = [
     ),
     (&["t:1", "t", "public.t:1"], &[&["t:1", "t:1", "t"]]),
     (&["t:01", "t:1", "t"], &[&["t:01", "t:1", "t"]]),
-    (&["t:7", "t", "public.t:7"], &[&["t:7", "t:7", "t"]]),
-    (&["t:07", "t:7", "t"], &[&["t:07", "t:7", "t"]]),
 ];
 
 fn name(text: &str) -> SequenceName {
@@ -31,13 +29,11 @@ fn name(text: &str) -> SequenceName {
 
 fn spellings(names: &[&str]) -> Spellings {
     match names {
-        [own, unpadded, fallbacks @ ..] => Spellings::Row(Row {
+        [own, unpadded, others @ ..] => Spellings::Row(Row {
             own: name(own),
             unpadded: name(unpadded),
-            fallbacks: fallbacks.iter().copied().map(name).collect(),
-            prefix: Some(name("t:")),
+            others: others.iter().copied().map(name).collect(),
             key_type: KeyType::Text,
-            number: own.strip_prefix("t:").and_then(|key| key.parse().ok()),
         }),
         _ => Spellings::Named(name(names[0])),
     }
@@ -212,6 +208,7 @@ impl Cluster {
             Step::Confirm if !self.granted.is_empty() => {
                 let (counter, choice, range) = self.granted.remove(pick % self.granted.len());
                 if choice.recheck(&counter, &self.table, range).is_none() {
+                    assert!(!counter.is_fallback(&choice.name), "{choice:?}");
                     assert!(self.stored.insert(range.first()), "{range} of {choice:?}");
                 }
             }
@@ -229,37 +226,35 @@ impl Cluster {
 #[test]
 fn provisional_grant_is_rejected_after_a_purge_of_its_sequence() {
     let mut cluster = Cluster::default();
-    let row = spellings(&["t:1", "t:1", "t"]);
-    cluster.create(name("t"));
-    let (choice, _) = row.choose(&cluster.table, |_| false);
+    let row = spellings(&["t:01", "t:1", "t"]);
     cluster.create(name("t:1"));
-    let range = cluster.grant(name("t"), None).unwrap();
+    let (choice, _) = row.choose(&cluster.table, |_| false);
+    cluster.create(name("t:01"));
+    let range = cluster.grant(name("t:1"), None).unwrap();
 
-    cluster.step(&Step::Purge, 0, name("t"), row.clone());
+    cluster.step(&Step::Purge, 0, name("t:1"), row.clone());
 
     let conflict = choice.recheck(&row, &cluster.table, range);
     assert_eq!(conflict, Some(NameConflict::Changed));
 }
 
 #[test]
-fn fallback_that_a_stale_table_chose_is_rejected_once_another_row_has_a_sequence() {
+fn first_grant_of_a_row_is_rejected_if_an_older_node_has_just_used_its_fallback() {
     let mut cluster = Cluster::default();
     let row = spellings(&["t:1", "t:1", "t"]);
-    cluster.grant(name("t"), Some(Settings::default()));
-    let (choice, conflict) = row.choose(&cluster.table, |_| false);
+    let (choice, conflict) = row.choose(&cluster.table, |_| true);
     assert_eq!(conflict, None);
-    cluster.create(name("t:6"));
+    cluster.grant(name("t"), Some(Settings::default()));
 
-    let range = cluster.grant(name("t"), None).unwrap();
+    let range = cluster.grant(choice.name.clone(), Some(Settings::default()));
 
-    let expected = NameConflict::RowWithoutSequence {
+    let expected = NameConflict::Behind {
         name: name("t:1"),
-        reason: NoFallback::OtherRow(Some(name("t:6"))),
         other: name("t"),
-        mark: Some(2),
+        mark: Some(1),
     };
-    assert!(choice.is_provisional);
-    assert_eq!(choice.recheck(&row, &cluster.table, range), Some(expected));
+    let conflict = choice.recheck(&row, &cluster.table, range.unwrap());
+    assert_eq!(conflict, Some(expected));
 }
 
 #[test]
@@ -273,7 +268,7 @@ fn floor_of_a_lost_sequence_applies_to_the_other_names_of_its_row() {
     let (_, conflict) = row.choose(&cluster.table, |_| true);
     assert!(matches!(
         conflict,
-        Some(NameConflict::Behind { mark: Some(1), .. })
+        Some(NameConflict::RowWithoutSequence { mark: Some(1), .. })
     ));
 }
 

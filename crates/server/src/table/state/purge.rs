@@ -56,21 +56,12 @@ impl Table {
     /// Returns whether a sequence, a purged name or a name with a floor starts with `prefix`.
     pub(crate) fn has_prefix(&self, prefix: &SequenceName) -> bool {
         let purged = self.purged.get_next(prefix);
-        self.first_with_prefix(prefix).is_some()
-            || self.is_purged(prefix)
-            || purged.is_some_and(|(from, _)| from.as_str().starts_with(prefix.as_str()))
-    }
-
-    /// Returns the first sequence that starts with `prefix`, or else the first name with a floor.
-    pub(crate) fn first_with_prefix<'a>(
-        &'a self,
-        prefix: &'a SequenceName,
-    ) -> Option<&'a SequenceName> {
-        if let Some((name, _)) = self.page(Some(prefix), None).next() {
-            return Some(name);
-        }
         let with_floor = self.restore_steps.next_name(prefix);
-        with_floor.filter(|name| name.as_str().starts_with(prefix.as_str()))
+        let has_prefix = |name: &SequenceName| name.as_str().starts_with(prefix.as_str());
+        self.page(Some(prefix), None).next().is_some()
+            || with_floor.is_some_and(has_prefix)
+            || self.is_purged(prefix)
+            || purged.is_some_and(|(from, _)| has_prefix(from))
     }
 
     /// Returns whether every mark of `earlier` is at least as high here, or its name is purged. That
