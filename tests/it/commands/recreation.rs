@@ -147,6 +147,13 @@ async fn create_that_loses_a_race_is_rejected_only_if_it_has_changed_nothing() {
         if created.status == 409 {
             assert_eq!(send("GET", &url, "", &[]).await.json()["high"], 1_000);
         }
+        if created.status == 504 {
+            let problem = created.json();
+            assert_eq!(problem["code"], "partly_applied");
+            assert_eq!(problem["outcome"], "unknown");
+            let cause = "another request created the sequence first";
+            assert!(created.text.contains(cause), "{problem}");
+        }
         if other.status == 201 {
             assert_eq!(create().await.status, 409);
         }

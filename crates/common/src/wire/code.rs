@@ -118,6 +118,7 @@ kinds! {
     GATEWAY_TIMEOUT {
         TimedOut = "timed_out",
         LeaderLost = "leader_lost",
+        PartlyApplied = "partly_applied",
     }
 }
 
@@ -132,7 +133,9 @@ impl ProblemCode {
     /// request changes nothing).
     pub fn outcome(self) -> ProblemOutcome {
         match self {
-            Self::TimedOut | Self::LeaderLost | Self::Fenced => ProblemOutcome::Unknown,
+            Self::TimedOut | Self::LeaderLost | Self::PartlyApplied | Self::Fenced => {
+                ProblemOutcome::Unknown
+            }
             _ => ProblemOutcome::NotApplied,
         }
     }

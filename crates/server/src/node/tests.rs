@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use highwater_common::secrets::TokenSecret;
 use highwater_common::sequence::{RangeCount, Scope, TokenLimits};
+use highwater_common::wire::ProblemCode;
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -193,6 +194,25 @@ async fn service_rejects_leases_over_the_token_and_prefix_quotas() {
         let expected = ServiceError::Quota(QuotaError::Lease { requested, limit });
         assert_eq!(errors, [expected.clone(), expected]);
     }
+    node.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn first_mark_that_fails_reports_its_cause_with_an_unknown_outcome() {
+    let node = Fixture::start().await;
+    let context = context(&node.admin);
+    let created = node.service.lease(context, part("photos", 1), None);
+    created.await.unwrap();
+    let name = || "photos".parse().unwrap();
+    let retired = node.service.retire(context, name(), DryRun::No);
+    retired.await.unwrap();
+
+    let marked = node.service.set_first_mark(context, name(), 5).await;
+
+    let error = marked.unwrap_err();
+    let detail = "the sequence was created, but its mark was not set: the sequence is retired";
+    assert_eq!(error.to_string(), detail);
+    assert_eq!(error.kind().code, ProblemCode::PartlyApplied);
     node.tasks.stop().await;
 }
 

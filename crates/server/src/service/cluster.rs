@@ -167,10 +167,9 @@ impl Service {
             Outcome::Refused(refusal) => return Err(ServiceError::Refused(refusal).into()),
             _ => return Err(unexpected_outcome().into()),
         };
-        // The id is already assigned, so report an unknown outcome. A rejection would imply that
-        // nothing changed (I5).
         let table = self.read_latest(context).await;
-        let table = table.map_err(|_unread| ServiceError::from(SubmitError::TimedOut))?;
+        let table = table
+            .map_err(|error| error.after("the node has an id, but the members were not read"))?;
         let members = table.nodes().iter().filter(|(_, node)| node.member);
         let members = members.map(|(id, node)| (*id, node.info.clone())).collect();
         Ok(Admitted { id, members })

@@ -57,6 +57,12 @@ pub(crate) enum ServiceError {
     /// was granted.
     #[error("at position {position}: {error}")]
     At { position: u32, error: Box<Self> },
+    /// An error that came after the request may have changed something.
+    #[error("{change}: {cause}")]
+    PartlyApplied {
+        change: &'static str,
+        cause: Box<Self>,
+    },
     #[error("this node is starting and has not caught up with the cluster yet")]
     Starting,
     #[error("the new cluster is waiting for {0}")]
@@ -118,6 +124,16 @@ impl ServiceError {
             },
             None => self,
         }
+    }
+
+    /// Marks an error that came after the `change`. A rejection would claim that the request has
+    /// changed nothing (I5).
+    pub(super) fn after(self, change: &'static str) -> Self {
+        if self.outcome() == ProblemOutcome::Unknown {
+            return self;
+        }
+        let cause = Box::new(self);
+        Self::PartlyApplied { change, cause }
     }
 
     /// Removes the list position, for a request that has only one part.
@@ -193,6 +209,7 @@ impl ServiceError {
             Self::UnsafePurge(error) => kind(ProblemCode::InvalidBody, error.hint()),
             Self::NameConflict(conflict) => kind(ProblemCode::InvalidName, conflict.hint()),
             Self::At { error, .. } => error.kind(),
+            Self::PartlyApplied { .. } => kind(ProblemCode::PartlyApplied, "retry the request"),
             Self::Starting | Self::NoCluster | Self::Initializing(_) => {
                 kind(ProblemCode::Starting, hint::WAIT_UNTIL_READY)
             }

@@ -3,7 +3,7 @@
 
 use futures::{StreamExt as _, stream};
 use highwater_common::sequence::{IdForm, SequenceName, Settings, TimeLayout};
-use highwater_common::wire::{CreateBody, IdempotencyKey, ProblemOutcome};
+use highwater_common::wire::{CreateBody, IdempotencyKey};
 use serde::Deserialize;
 
 use super::blocks::{mark_after_alter, mark_after_create};
@@ -11,7 +11,6 @@ use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
 use super::quota::QuotaError;
 use super::{Execution, Permission, RequestContext, Rounding, Service, ServiceError};
-use crate::batcher::SubmitError;
 use crate::table::{
     Changes, Command, ImportOutcome, ImportPart, ImportParts, KeyedReply, Outcome, RedoError,
     Refusal, Sequence, Table,
@@ -198,12 +197,15 @@ impl Service {
         }
         let executed = self.execute_with_mark(context, create.command(), name, mark, dry_run);
         match executed.await {
-            // Another create came first, so the advance has reached its sequence. The error must not
-            // claim that the request changed nothing (I5). A retry finds the conflict in its read.
-            Err(ServiceError::Refused(Refusal::SequenceExists))
+            // The advance has reached the sequence of the other create. A retry finds the conflict
+            // in its read.
+            Err(error @ ServiceError::Refused(Refusal::SequenceExists))
                 if mark.is_some() && dry_run == DryRun::No =>
             {
-                Err(SubmitError::TimedOut.into())
+                Err(error.after(
+                    "another request created the sequence first, and this one may have raised its \
+                     mark",
+                ))
             }
             executed => Created::from_outcome(executed?),
         }
@@ -252,10 +254,10 @@ impl Service {
     ) -> Result<(), ServiceError> {
         let advance = Command::Advance { sequence, to: used };
         let submitted = self.submit(advance, context).await;
-        match submitted.map(|committed| committed.outcome) {
+        match submitted.and_then(|committed| unless_refused(committed.outcome)) {
             Ok(Outcome::Advanced { .. }) => Ok(()),
-            // The sequence exists, so the error must not claim that the request changed nothing (I5).
-            Ok(_) | Err(_) => Err(SubmitError::TimedOut.into()),
+            Ok(_) => Err(unexpected_outcome()),
+            Err(error) => Err(error.after("the sequence was created, but its mark was not set")),
         }
     }
 
@@ -489,11 +491,8 @@ impl Service {
                 },
                 Ok(_) => return Err(unexpected_outcome()),
                 Err(ServiceError::Refused(refusal)) => ImportOutcome::Refused(refusal),
-                // The error must not claim that the request changed nothing (I5).
-                Err(error)
-                    if is_partly_applied && error.outcome() == ProblemOutcome::NotApplied =>
-                {
-                    return Err(SubmitError::TimedOut.into());
+                Err(error) if is_partly_applied => {
+                    return Err(error.after("the import may have changed only some sequences"));
                 }
                 Err(error) => return Err(error),
             };

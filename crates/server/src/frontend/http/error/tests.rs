@@ -86,6 +86,7 @@ fn service_errors() -> Vec<ServiceError> {
         SubmitError::Stopping.into(),
         SubmitError::TimedOut.into(),
         SubmitError::LeaderLost.into(),
+        ServiceError::PartlyApplied { change: "a step was applied", cause: Box::new(SubmitError::DiskFull.into()) },
         ReadError::NoLeader.into(),
         ReadError::LeaderUnreachable.into(),
         ReadError::Overloaded.into(),

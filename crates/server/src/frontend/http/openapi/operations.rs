@@ -82,7 +82,7 @@ fn sequences() -> Vec<Operation> {
             .request_body(RequestBody::List(typed!(ImportBody), IMPORT_PARTS_MAX))
             .responses(200, ResponseBody::Json(typed!(ImportsBody)))
             .errors(COMMIT_ERRORS)
-            .errors(&[InvalidName, UpgradeUnfinished]),
+            .errors(&[InvalidName, UpgradeUnfinished, PartlyApplied]),
         Operation::new(POST, "/v1/sequences/{name}/advance", "advanceSequence")
             .summary("Raise a sequence's high-water mark")
             .details(
@@ -132,6 +132,7 @@ fn settings() -> Vec<Operation> {
                 Exhausted,
                 TooManySequences,
                 UpgradeUnfinished,
+                PartlyApplied,
             ]),
         Operation::new(PATCH, SEQUENCE, "alterSequence")
             .summary("Change a sequence's settings")
@@ -233,7 +234,7 @@ fn members() -> Vec<Operation> {
             .request_body(RequestBody::Object(typed!(AdmitBody)))
             .responses(200, ResponseBody::Json(typed!(AdmittedBody)))
             .errors(COMMIT_ERRORS)
-            .errors(&[OlderNode, TooManyNodes]),
+            .errors(&[OlderNode, TooManyNodes, PartlyApplied]),
         Operation::new(DELETE, "/v1/cluster/members/{id}", "removeMember")
             .summary("Remove a member")
             .details("Removal is permanent, and the node id is never reused.")
