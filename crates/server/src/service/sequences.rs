@@ -191,11 +191,14 @@ impl Service {
         }
         if create.time.is_none()
             && let Some(part) = self.import_above_floor(&table, name, create.settings)
-            && let Some(created) = self.create_by_import(context, part, dry_run).await?
+            && let Some(created) = self
+                .create_by_import(context, &table, part, dry_run)
+                .await?
         {
             return Ok(created);
         }
-        let executed = self.execute_with_mark(context, create.command(), name, mark, dry_run);
+        let command = self.prepare_redo(&table, create.command())?;
+        let executed = self.execute_with_mark(context, command, name, mark, dry_run);
         match executed.await {
             // The advance has reached the sequence of the other create. A retry finds the conflict
             // in its read.
@@ -215,6 +218,7 @@ impl Service {
     async fn create_by_import(
         &self,
         context: RequestContext<'_>,
+        table: &Table,
         part: ImportPart,
         dry_run: DryRun,
     ) -> Result<Option<Created>, ServiceError> {
@@ -222,7 +226,8 @@ impl Service {
         let parts = vec![part]
             .try_into()
             .map_err(|_length| unexpected_outcome())?;
-        match self.import_together(context, parts, dry_run).await?.pop() {
+        let imported = self.import_together(context, table, parts, dry_run);
+        match imported.await?.pop() {
             Some(ImportOutcome::Done {
                 fresh: true, high, ..
             }) => Ok(Some(Created {
@@ -298,12 +303,14 @@ impl Service {
     ) -> Result<Sequence, ServiceError> {
         self.authorize_change(context).await?;
         let name = &alter.sequence;
-        let mut mark = None;
-        if let Some(max_value) = alter.changes.max_value {
-            let found = self.table_for_write(context.deadline).await?.get(name);
-            mark = found.and_then(|found| mark_after_alter(&found, max_value));
-        }
-        let executed = self.execute_with_mark(context, alter.command(id_form), name, mark, dry_run);
+        let max_value = alter.changes.max_value;
+        let table = match max_value {
+            Some(_) => self.table_for_write(context.deadline).await?,
+            None => self.table_for_redo(context).await?,
+        };
+        let mark = max_value.and_then(|max_value| mark_after_alter(&table.get(name)?, max_value));
+        let command = self.prepare_redo(&table, alter.command(id_form))?;
+        let executed = self.execute_with_mark(context, command, name, mark, dry_run);
         match executed.await? {
             Outcome::Altered { sequence } => Ok(sequence),
             _ => Err(unexpected_outcome()),
@@ -316,7 +323,9 @@ impl Service {
         sequence: SequenceName,
         dry_run: DryRun,
     ) -> Result<Sequence, ServiceError> {
-        let command = Command::Retire { sequence };
+        self.authorize_change(context).await?;
+        let table = self.table_for_redo(context).await?;
+        let command = self.prepare_redo(&table, Command::Retire { sequence })?;
         match self.execute(context, command, dry_run).await? {
             Outcome::Retired { sequence } => Ok(sequence),
             _ => Err(unexpected_outcome()),
@@ -334,27 +343,30 @@ impl Service {
         }: Advance<'_>,
         dry_run: DryRun,
     ) -> Result<Advanced, ServiceError> {
+        self.authorize_change(context).await?;
         // Every release must compute the same key, so it has the target of the request.
         let key = key.filter(|_| dry_run == DryRun::No);
         let key = key.map(|key| KeyText::new(key, context.caller).of_advance(&sequence, to));
-        let to = match purpose {
-            AdvancePurpose::Skip => self.rounded_target(context, &sequence, to).await?,
-            AdvancePurpose::Position | AdvancePurpose::Grant => to,
-        };
-        let command = match key {
+        let advance = |sequence, to| match key {
             Some(key) => Command::AdvanceKeyed { key, sequence, to },
             None => Command::Advance { sequence, to },
         };
-        let outcome = match purpose {
-            AdvancePurpose::Skip | AdvancePurpose::Position => {
-                self.execute(context, command, dry_run).await?
+        let command = match purpose {
+            AdvancePurpose::Skip => {
+                // A stale table may lack the sequence, or have the increment from before its
+                // retirement.
+                let table = self.table_for_write(context.deadline).await?;
+                let found = table.get(&sequence);
+                let rounded = found.map_or(to, |found| found.settings.round_up(to));
+                self.prepare_redo(&table, advance(sequence, rounded))?
             }
-            AdvancePurpose::Grant => {
-                self.authorize_change(context).await?;
-                self.execute_unadjusted(context, command, dry_run).await?
+            AdvancePurpose::Position => {
+                let table = self.table_for_redo(context).await?;
+                self.prepare_redo(&table, advance(sequence, to))?
             }
+            AdvancePurpose::Grant => advance(sequence, to),
         };
-        match outcome {
+        match self.execute(context, command, dry_run).await? {
             Outcome::Advanced {
                 previous,
                 high,
@@ -381,19 +393,6 @@ impl Service {
             }),
             _ => Err(unexpected_outcome()),
         }
-    }
-
-    /// Returns the target of an advance that leaves room for a block above `to`.
-    async fn rounded_target(
-        &self,
-        context: RequestContext<'_>,
-        name: &SequenceName,
-        to: u64,
-    ) -> Result<u64, ServiceError> {
-        context.caller.check(Permission::Admin)?;
-        // A stale table may lack the sequence, or have the increment from before its retirement.
-        let found = self.table_for_write(context.deadline).await?.get(name);
-        Ok(found.map_or(to, |found| found.settings.round_up(to)))
     }
 
     /// Advances a cached sequence to a value that its mark covers, which skips its windows if they
@@ -461,7 +460,10 @@ impl Service {
         self.round_import(&table, &mut parts, rounding);
         let together = parts.iter().filter(|part| !table.imports_by_advance(part));
         let mut outcomes = match together.cloned().collect::<Vec<_>>().try_into() {
-            Ok(together) => self.import_together(context, together, dry_run).await?,
+            Ok(together) => {
+                let imported = self.import_together(context, &table, together, dry_run);
+                imported.await?
+            }
             // No part is left for the common commit.
             Err(_) => Vec::new(),
         };
@@ -472,7 +474,8 @@ impl Service {
                 sequence: part.sequence.clone(),
                 to: part.at_least,
             };
-            self.execute(context, advance, dry_run)
+            let prepared = self.prepare_redo(&table, advance);
+            async move { self.execute(context, prepared?, dry_run).await }
         }));
         let results = stream::iter(advances).buffered(CONCURRENT_ADVANCES);
         let results: Vec<_> = results.collect().await;
@@ -504,28 +507,16 @@ impl Service {
     async fn import_together(
         &self,
         context: RequestContext<'_>,
+        table: &Table,
         parts: ImportParts,
         dry_run: DryRun,
     ) -> Result<Vec<ImportOutcome>, ServiceError> {
         let count = parts.iter().count();
-        let command = Command::Import { parts };
+        let command = self.prepare_redo(table, Command::Import { parts })?;
         match self.execute(context, command, dry_run).await? {
             Outcome::Imported { parts } if parts.len() == count => Ok(parts),
             _ => Err(unexpected_outcome()),
         }
-    }
-
-    /// Authorizes the command and submits it, or evaluates it against a linearizable read for a dry
-    /// run. Both use the same state machine code.
-    async fn execute(
-        &self,
-        context: RequestContext<'_>,
-        command: Command,
-        dry_run: DryRun,
-    ) -> Result<Outcome, ServiceError> {
-        self.authorize_change(context).await?;
-        let command = self.prepare_redo(command, context).await?;
-        self.execute_unadjusted(context, command, dry_run).await
     }
 
     /// Executes an authorized create or alter, and raises the sequence's mark to `mark`, if any,
@@ -538,7 +529,6 @@ impl Service {
         mark: Option<u64>,
         dry_run: DryRun,
     ) -> Result<Outcome, ServiceError> {
-        let command = self.prepare_redo(command, context).await?;
         let mut outcome = match mark.filter(|_| dry_run == DryRun::No) {
             Some(to) => {
                 self.check_first_layout(context, &command).await?;
@@ -549,7 +539,7 @@ impl Service {
                 let submitted = self.submit_with_follow_up(command, advance, context);
                 unless_refused(submitted.await?)?
             }
-            None => self.execute_unadjusted(context, command, dry_run).await?,
+            None => self.execute(context, command, dry_run).await?,
         };
         if let Outcome::Created { sequence, .. } | Outcome::Altered { sequence } = &mut outcome {
             sequence.high = sequence.high.max(mark);
@@ -557,8 +547,9 @@ impl Service {
         Ok(outcome)
     }
 
-    /// Submits or evaluates an authorized command, whether or not a restore is pending.
-    async fn execute_unadjusted(
+    /// Submits an authorized command, or evaluates it against a linearizable read for a dry run.
+    /// Both use the same state machine code.
+    async fn execute(
         &self,
         context: RequestContext<'_>,
         command: Command,
@@ -597,16 +588,21 @@ impl Service {
         last.is_none() || !table.restore_steps().is_empty()
     }
 
-    /// Adjusts or rejects a change that a restore affects. Otherwise returns it unchanged.
-    async fn prepare_redo(
-        &self,
-        command: Command,
-        context: RequestContext<'_>,
-    ) -> Result<Command, ServiceError> {
-        if !self.may_have_restore_steps() {
+    /// Returns a table for [`Self::prepare_redo`]. That takes a linearizable read only after a
+    /// restore.
+    async fn table_for_redo(&self, context: RequestContext<'_>) -> Result<Table, ServiceError> {
+        if self.may_have_restore_steps() {
+            return self.table_for_write(context.deadline).await;
+        }
+        Ok(self.consensus.tables().table())
+    }
+
+    /// Adjusts or rejects a change that a restore affects. Otherwise returns it unchanged. A table
+    /// with restore steps must come from a linearizable read in this request.
+    fn prepare_redo(&self, table: &Table, command: Command) -> Result<Command, ServiceError> {
+        if table.restore_steps().is_empty() {
             return Ok(command);
         }
-        let table = self.table_for_write(context.deadline).await?;
         table
             .prepare_redo(command, self.consensus.clock.estimate())
             .map_err(|error| match error {
