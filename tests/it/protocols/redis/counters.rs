@@ -20,6 +20,21 @@ async fn connect(server: &Server) -> Wire {
 }
 
 #[tokio::test]
+async fn set_accepts_a_value_less_than_one_increment_below_the_mark() {
+    let server = Server::start(&[]).await;
+    server.cli("sequence create s --increment 50").await;
+    let mut wire = connect(&server).await;
+
+    wire.expect(&[
+        ("SET s 1001", "+OK"),
+        ("SET s 952", "+OK"),
+        ("SET s 951", "-ERR cannot set s to 951"),
+        ("INCR s", ":1051"),
+    ])
+    .await;
+}
+
+#[tokio::test]
 async fn counter_scripts_return_what_lua_would() {
     let server = Server::start(&DAILY).await;
     let mut wire = connect(&server).await;
