@@ -6,13 +6,13 @@ import re
 from unittest import mock
 
 from conversion import CHECK_FAILED, CONFLICT, Database, hinted_option
+from native import BOUNDS, Native
 from nodes import wait_until
 from pages import span
 from postgres import Postgres, programs, unprivileged
 from psycopg import errors
 from shard_pages import GUIDE, RUNBOOKS
 from test_damage import NEWEST_POSTGRES
-from test_native import BOUNDS, Native
 from tools import run
 
 REPLACED = "has the range of another database"
