@@ -136,6 +136,12 @@ impl<'a> Part<'a> {
         self.shard().setup.has_stand_in && !self.survey.has_own_range()
     }
 
+    /// Returns whether this is a detached copy of a shard that leases from another cluster than this one.
+    pub(crate) fn is_detached_from_another(&self, cluster: &str) -> bool {
+        let recorded = self.record.and_then(|record| record.cluster.as_ref());
+        self.is_detached() && recorded.is_some_and(|it| it != cluster)
+    }
+
     pub(crate) fn recorded_mark(&self) -> Option<u64> {
         self.record?.mark.filter(|_| !self.is_detached())
     }

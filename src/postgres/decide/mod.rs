@@ -55,6 +55,8 @@ pub(crate) struct Wanted {
     pub(crate) renews: bool,
     /// The addresses of recorded shards that are gone.
     pub(crate) forgotten: Vec<String>,
+    /// Whether the operator has declared that no shard exists besides the listed ones.
+    pub(crate) forgets_unlisted: bool,
 }
 
 impl Wanted {

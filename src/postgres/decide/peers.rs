@@ -6,10 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::shell;
 
+use crate::postgres::decide::Wanted;
 use crate::postgres::decide::rules::{CONVERT_HINT, STAGING};
 use crate::postgres::error::Finding;
 use crate::postgres::state::database::{Database, ShardId};
 use crate::postgres::state::survey::Survey;
+
+/// The argument of `--forget` that stands for all shards that are not listed. No address has this form.
+pub(crate) const UNLISTED: &str = "unlisted";
 
 /// The listed shards, and the shards that they have recorded.
 #[derive(Debug)]
@@ -22,13 +26,17 @@ pub(crate) struct Peers {
     unlisted: BTreeMap<String, String>,
     /// Whether a recorded shard is forgotten, or another database has replaced it.
     pub(crate) has_lost_shard: bool,
+    /// The addresses of the recorded shards that this run forgets.
+    pub(crate) forgotten: BTreeSet<String>,
+    /// Whether the operator has confirmed the list, as a whole or by correcting a record.
+    pub(crate) is_confirmed: bool,
     /// The addresses to forget that no record has.
     unknown: Vec<String>,
 }
 
 impl Peers {
     /// Fails if an address to forget is that of a listed shard.
-    pub(crate) fn new(surveys: &[Survey], forgotten: &[String]) -> Result<Self, Finding> {
+    pub(crate) fn new(surveys: &[Survey], wanted: &Wanted) -> Result<Self, Finding> {
         let mut ids = BTreeMap::new();
         let mut listed = BTreeMap::new();
         // A copy has the record of its original, so the originals choose first.
@@ -54,18 +62,22 @@ impl Peers {
         // A database at the address of a recorded shard has replaced it.
         let addresses = BTreeSet::from_iter(listed.values());
         unlisted.retain(|_, address| !addresses.contains(address));
-        if let Some(address) = forgotten.iter().find(|it| addresses.contains(it)) {
+        if let Some(address) = wanted.forgotten.iter().find(|it| addresses.contains(it)) {
             let what = format!("{address} is listed, and also passed to --forget");
             return Err(Finding::new(what, "remove one of them"));
         }
-        unlisted.retain(|_, address| !forgotten.contains(address));
+        let is_gone =
+            |address: &String| wanted.forgets_unlisted || wanted.forgotten.contains(address);
+        let forgotten = unlisted.extract_if(.., |_, address| is_gone(address));
+        let forgotten = forgotten.map(|(_, address)| address).collect();
         let recorded: BTreeSet<_> = surveys.iter().flat_map(recorded_addresses).collect();
-        let unknown = forgotten
-            .iter()
-            .filter(|address| !recorded.contains(address));
+        let (known, unknown): (Vec<_>, Vec<_>) =
+            (wanted.forgotten.iter().cloned()).partition(|address| recorded.contains(address));
         Ok(Self {
             has_lost_shard: unlisted.len() < recorded_count || surveys.iter().any(is_restored),
-            unknown: unknown.cloned().collect(),
+            forgotten,
+            is_confirmed: wanted.forgets_unlisted || !known.is_empty(),
+            unknown,
             ids,
             listed,
             unlisted,
@@ -115,16 +127,6 @@ impl Peers {
             Finding::new(
                 format!("--forget has no effect for {address}, because no listed shard has recorded that address"),
                 "if it is already forgotten, remove the flag; otherwise copy the address from the message about that shard",
-            )
-        })
-    }
-
-    /// Returns a finding for each address that a late shard must take on the operator's word.
-    pub(crate) fn unverified(&self) -> impl Iterator<Item = Finding> {
-        self.unknown.iter().map(|address| {
-            Finding::new(
-                format!("no listed shard has recorded {address}, so --forget declares that all unlisted shards are gone"),
-                "if any of them still exists, list it, because its unused ids can repeat the ids that these shards store",
             )
         })
     }

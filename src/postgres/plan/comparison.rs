@@ -66,7 +66,7 @@ impl<'a> Comparison<'a> {
         wanted: &Wanted,
         other_scopes: &[Scope],
     ) -> Result<Self, Error> {
-        let peers = Peers::new(surveys, &wanted.forgotten)?;
+        let peers = Peers::new(surveys, wanted)?;
         let mut comparison = Self {
             sequences: Vec::new(),
             stale_caps: Vec::new(),
@@ -91,12 +91,7 @@ impl<'a> Comparison<'a> {
         comparison
             .compare_sequences(groups, shards, client, wanted)
             .await?;
-        // For a late shard, `--forget` also names shards that it could not have recorded.
-        if (comparison.sequences.iter()).any(|it| it.decision.has_unknown_shards) {
-            comparison.warnings.extend(comparison.peers.unverified());
-        } else {
-            comparison.warnings.extend(comparison.peers.unknown());
-        }
+        comparison.warnings.extend(comparison.peers.unknown());
         Ok(comparison)
     }
 

@@ -6,16 +6,13 @@
 //! The rules are those of "Listed shards" in docs/reference/shards.md.
 
 use crate::postgres::decide::Wanted;
-use crate::postgres::decide::decision::PlannedSequence;
+use crate::postgres::decide::decision::{Decision, PlannedSequence};
 use crate::postgres::decide::group::{Local, Part};
+use crate::postgres::decide::peers::UNLISTED;
 use crate::postgres::error::{Error, Finding, Risk};
 use crate::postgres::plan::comparison::Comparison;
 use crate::postgres::read::positions;
 use crate::postgres::shard::{Shard, each, parts_of};
-
-const HINT: &str = "list all shards, so that the command can drop their unused ids; if the other \
-    shards no longer exist, pass their addresses to --forget; for another application, use --prefix \
-    without --join";
 
 /// Returns an obstacle for each shard and sequence with such an id.
 pub(super) async fn obstacles(
@@ -23,23 +20,19 @@ pub(super) async fn obstacles(
     comparison: &Comparison<'_>,
     wanted: &Wanted,
 ) -> Result<Vec<Finding>, Error> {
-    let has_missing_peer = comparison.peers.missing().next().is_some();
     let mut obstacles = Vec::new();
     for PlannedSequence { group, decision } in &comparison.sequences {
         let Some(granted_id) = decision.granted_id else {
             continue;
         };
-        // Only the operator knows whether the shards that no record names still exist.
-        let has_unknown_shards = decision.has_unknown_shards && wanted.forgotten.is_empty();
-        if !has_missing_peer && !has_unknown_shards {
-            continue;
-        }
         // No counter has reached the granted ids, so they were copied from a shard, as in a logical move.
         if !decision.limits.overlaps && !wanted.joins {
             continue;
         }
         let granted = [decision.settings.start, granted_id];
-        let found = each(parts_of(group, shards), async |(shard, part)| {
+        let parts = parts_of(group, shards);
+        let parts = parts.filter(|(_, part)| may_omit_shard(comparison, decision, part));
+        let found = each(parts, async |(shard, part)| {
             let id = highest_local_id(shard, part, granted).await?;
             Ok(id.map(|id| obstacle(group.name.as_str(), id).on(shard)))
         });
@@ -48,15 +41,34 @@ pub(super) async fn obstacles(
     Ok(obstacles)
 }
 
+/// Returns whether a shard that is not listed may hold ids of the sequence that this part stores.
+fn may_omit_shard(comparison: &Comparison<'_>, decision: &Decision, part: &Part<'_>) -> bool {
+    let has_missing_peer = comparison.peers.missing().next().is_some();
+    // A staging copy records the shards of production, which lease from another cluster. A database
+    // in which `convert` has run may instead be a shard that has missed a recovery.
+    if part.is_detached_from_another(&comparison.cluster) {
+        return has_missing_peer && part.survey.is_original;
+    }
+    if has_missing_peer {
+        return true;
+    }
+    // Only the operator knows whether the shards that no record names still exist.
+    decision.has_unknown_shards && !comparison.peers.is_confirmed
+}
+
 fn obstacle(name: &str, id: u64) -> Finding {
     let what = format!(
         "this database has the id {id}, which {name} has granted, so a shard that is not listed may repeat it"
     );
-    Finding::new(what, HINT).risking(Risk::RepeatedIds)
+    let hint = format!(
+        "if other shards exist, list them too, so that the command can drop their unused ids; if the \
+         list is complete, add --forget {UNLISTED}; for another application, use --prefix without --join"
+    );
+    Finding::new(what, hint).risking(Risk::RepeatedIds)
 }
 
 /// Returns the highest of the `granted` ids that a part has used without a grant.
-async fn highest_local_id(
+pub(super) async fn highest_local_id(
     shard: &Shard,
     part: &Part<'_>,
     granted: [u64; 2],

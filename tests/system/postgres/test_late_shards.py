@@ -1,7 +1,10 @@
 """Tests a shard that is converted after the others. See "Listed shards" in docs/reference/shards.md."""
 
-from conversion import MARGIN
+from conversion import MARGIN, Database, hinted_option
+from postgres import programs
+from shards import ListeningCluster
 from test_check import Reports
+from tools import run
 
 SETTINGS = ("--reserve=15m", "--native")
 REFUSAL = "so a shard that is not listed may repeat it"
@@ -12,16 +15,20 @@ def counted_to(last_id, first_id=MARGIN):
     return f"INSERT INTO photos SELECT generate_series({first_id}, {last_id}); SELECT setval('photos_id_seq', {last_id})"
 
 
-class LateShards(Reports):
+class Refusals(Reports):
+    def assert_refused(self, *arguments):
+        """Returns the option with which the hint declares the list complete."""
+        (obstacle,) = self.obstacles(*arguments)
+        self.assertIn(REFUSAL, obstacle["what"])
+        return hinted_option(obstacle["hint"], "--forget")
+
+
+class LateShards(Refusals):
     def converted(self, setting, more=""):
         self.setUp()
         shard = self.shard(more)
         self.convert(shard, setting)
         return shard
-
-    def assert_refused(self, *arguments):
-        (obstacle,) = self.obstacles(*arguments)
-        self.assertIn(REFUSAL, obstacle["what"])
 
     def test_shard_without_a_granted_id_joins_alone(self):
         above = 5 * 10**12
@@ -80,12 +87,100 @@ class LateShards(Reports):
 
         self.assert_refused(self.shard(counted_to(LAST_ID)), "--join")
 
-    def test_shard_joins_alone_if_the_others_are_forgotten(self):
+    def test_shard_joins_alone_if_the_list_is_declared_complete_and_not_for_an_unrecorded_address(self):
         gone = self.converted("--reserve=15m")
         late = self.shard(counted_to(LAST_ID))
+        forget = self.assert_refused(late, "--join", "--forget", gone)
 
-        output = self.cluster.convert(late, "--join", "--forget", gone)
+        output = self.cluster.convert(late, "--join", *forget)
 
-        self.assertIn("--forget declares that all unlisted shards are gone", output)
         self.assertNotIn("--forget has no effect", output)
         self.assert_shared(late.insert(), above=LAST_ID)
+
+    def test_uninstalled_shards_without_their_bounds_join_again_with_the_hinted_option(self):
+        shards = [self.shard(), self.shard()]
+        self.convert(*shards, "--native")
+        ids = [shard.insert() for shard in shards]
+        self.cluster.postgres("uninstall", *shards, "--yes")
+        for shard in shards:
+            shard.run("ALTER SEQUENCE photos_id_seq NO MINVALUE NO MAXVALUE")
+        hint = self.obstacles(*shards, "--native", "--join")[0]["hint"]
+
+        self.convert(*shards, "--native", "--join", *hinted_option(hint, "--forget"))
+
+        self.check(*shards)
+        self.assert_shared(*(shard.insert() for shard in shards), above=max(ids))
+
+    def test_declared_list_forgets_the_recorded_shards_and_the_preview_names_them(self):
+        kept, gone = self.shard(), self.shard()
+        self.convert(kept, gone)
+        late = self.shard(counted_to(LAST_ID))
+        forget = self.assert_refused(kept, late)
+
+        output = self.cluster.convert(kept, late, *forget)
+
+        self.assertRegex(output, rf"will forget the shard \S+/{gone.name}\n")
+        self.check(kept, late)
+        self.assertEqual(self.convert(kept, late, *forget)["other_changes"], [])
+
+
+class DetachedShards(Refusals):
+    def setUp(self):
+        super().setUp()
+        self.shards = [self.shard(), self.shard()]
+        self.convert(*self.shards)
+
+    def refresh(self, copy, shard):
+        """Replaces a database with the detached dump of a shard."""
+        file = self.directory() / "dump"
+        run(programs() / "pg_dump", "-Fc", "-f", file, shard.address())
+        self.server.run(f"DROP DATABASE {copy.name}")
+        self.server.run(f"CREATE DATABASE {copy.name} OWNER app")
+        run(programs() / "pg_restore", "-d", copy.address(), file)
+        self.cluster.postgres("detach", copy, "--yes")
+
+    def test_copies_join_the_staging_cluster_after_each_refresh(self):
+        for count in (1, 2):
+            with self.subTest(copies=count):
+                staging = ListeningCluster(self, size=1)
+                copies = [Database(self, "SELECT") for _ in range(count)]
+                for _ in range(3):
+                    stored = [shard.insert() for shard in self.shards[:count]]
+                    for copy, shard in zip(copies, self.shards):
+                        self.refresh(copy, shard)
+
+                    staging.convert(*copies)
+
+                    self.assert_shared(*(copy.insert() for copy in copies), above=max(stored))
+
+    def test_copies_are_refused_by_the_cluster_of_their_originals(self):
+        copies = [Database(self, "SELECT") for _ in self.shards]
+        self.shards[0].insert()
+        for copy, shard in zip(copies, self.shards):
+            self.refresh(copy, shard)
+
+        self.assert_refused(copies[0])
+        self.assert_refused(*copies)
+
+    def test_shard_is_refused_alone_until_the_other_is_forgotten(self):
+        detached, other = self.shards
+        before = detached.insert()
+        self.cluster.postgres("detach", detached, "--force", "--yes")
+
+        self.assert_refused(detached)
+
+        self.convert(detached, "--forget", other)
+        self.assert_shared(detached.insert(), above=before)
+
+    def test_shard_that_has_missed_a_recovery_is_refused_alone(self):
+        detached, other = self.shards
+        detached.insert()
+        self.cluster.postgres("detach", detached, "--force", "--yes")
+        self.cluster = ListeningCluster(self, size=1)
+        other.run("DROP SERVER highwater CASCADE", "postgres")
+        self.convert(other, "--forget", detached, "--margin", MARGIN)
+
+        self.assert_refused(detached)
+
+        self.convert(*self.shards)
+        self.assert_shared(*(shard.insert() for shard in self.shards))

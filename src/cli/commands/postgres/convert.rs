@@ -16,6 +16,7 @@ use crate::cli::output::{Format, Output, Table};
 use crate::postgres::apply::{self, Progress};
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::decision::Change;
+use crate::postgres::decide::peers::UNLISTED;
 use crate::postgres::plan::preview::{Action, Planned, Preview};
 use crate::postgres::plan::{LastStep, Options, Plan};
 use crate::postgres::read;
@@ -69,7 +70,7 @@ pub(super) struct Args {
     /// Allow changes to a sequence that is in use, but not by a listed shard
     #[arg(long)]
     join: bool,
-    /// Stop expecting a shard at this address or URL; can be repeated
+    /// Stop expecting a shard at this address or URL, or all `unlisted` shards; can be repeated
     #[arg(long, value_name = "ADDRESS")]
     forget: Vec<String>,
     /// The nodes' PostgreSQL listeners, as the shards reach them [default: those of a listed shard]
@@ -122,7 +123,8 @@ pub(super) struct Args {
 
 impl Args {
     fn options(&self) -> Result<Options, CliError> {
-        let forgotten = self.forget.iter().map(|text| recorded_address(text));
+        let addresses = self.forget.iter().filter(|text| *text != UNLISTED);
+        let forgotten = addresses.map(|text| recorded_address(text));
         Ok(Options {
             wanted: Wanted {
                 selection: self.tables.selection(),
@@ -137,6 +139,7 @@ impl Args {
                 has_stated_margin: self.margin.is_some(),
                 renews: self.renew,
                 forgotten: forgotten.collect::<Result<_, _>>()?,
+                forgets_unlisted: self.forget.iter().any(|text| text == UNLISTED),
             },
             listener: Listener {
                 nodes: self.listener.clone(),
