@@ -51,6 +51,8 @@ pub(crate) struct Decision {
     pub(crate) has_repeating_buffer: bool,
     /// Whether shards that no listed one has recorded may hold ids of the sequence.
     pub(crate) has_unknown_shards: bool,
+    /// Whether the shards have counted past the ids that workers have leased from the sequence.
+    pub(crate) has_early_grants: bool,
     pub(crate) supply: Supply,
     pub(crate) warnings: Vec<Finding>,
 }
@@ -226,6 +228,7 @@ impl Group<'_> {
                 .iter()
                 .any(|it| matches!(it, Holder::Buffer(_))),
             has_unknown_shards: found.is_some_and(|it| self.has_unknown_shards(it, wanted)),
+            has_early_grants: found.is_some_and(|it| self.has_early_grants(it, reading, &usage)),
             supply,
             warnings,
         })
@@ -245,6 +248,32 @@ impl Group<'_> {
         }
         // The leases of an operator's own sequence are those of workers, unless the operator passes `--join`.
         max_lease::is_from_convert(&settings, granted_id(found), self) || wanted.joins && has_leases
+    }
+
+    /// Returns whether only workers have leased from the sequence, and the local ids have passed its mark.
+    fn has_early_grants(&self, found: &SequenceBody, reading: &Reading, usage: &Usage) -> bool {
+        // Without the index of a grant, the mark is from an advance or an import.
+        if found.index.is_none() {
+            return false;
+        }
+        // The ids of a time-based sequence follow the clock, and do not start over.
+        if found.time.is_some() {
+            return false;
+        }
+        // The cluster does not record who has leased, so the leases may be those of a listed shard.
+        if reading.leased.is_some() {
+            return false;
+        }
+        // They may also be those of the shards for which `convert` has created the sequence.
+        if max_lease::is_from_convert(&settings_of(found), granted_id(found), self) {
+            return false;
+        }
+        // A detached copy replaces an earlier copy, which has leased too.
+        if (self.parts.iter()).any(|part| part.is_detached() && part.record.is_some()) {
+            return false;
+        }
+        // An import may have raised the mark above lower ids before the first lease.
+        granted_id(found).is_some_and(|mark| mark < usage.highest_id())
     }
 
     /// Fails if these keys would harm the other users of a sequence, who may be another application.

@@ -2,6 +2,7 @@
 
 pub(crate) mod comparison;
 mod coverage;
+mod early_grants;
 mod late_shards;
 mod overlaps;
 pub(crate) mod preview;
@@ -127,6 +128,7 @@ impl<'a> Plan<'a> {
         Error::unless_empty(obstacles)?;
         let overlaps = overlaps::warnings(shards, sequences, &options.wanted).await?;
         preview.warnings.extend(overlaps);
+        preview.problems = early_grants::problems(shards, sequences).await?;
         let mut linked = surveys.iter().flat_map(Survey::linked_keys);
         let converted = if is_native && linked.all(|(key, _)| selection.includes(key)) {
             ConvertedKeys::AllNative

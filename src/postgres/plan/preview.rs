@@ -24,6 +24,8 @@ pub(crate) struct Preview {
     pub(crate) shards: Vec<String>,
     pub(crate) sequences: Vec<Planned>,
     pub(crate) skipped: BTreeSet<Skipped>,
+    /// The command finishes despite these, and then fails.
+    pub(crate) problems: Vec<Finding>,
     pub(crate) warnings: Vec<Finding>,
 }
 
@@ -94,6 +96,7 @@ impl Preview {
             shards: surveys.iter().map(|it| it.shard.to_string()).collect(),
             sequences: sequences.iter().map(PlannedSequence::describe).collect(),
             skipped: skipped.collect(),
+            problems: Vec::new(),
             warnings,
         }
     }

@@ -217,7 +217,7 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
         if output.format() == Format::Text {
             output.note(UNTESTED);
         }
-        return Ok(Exit::Ok);
+        return Ok(conclude(preview, output));
     }
     let shards = counted(surveys.len(), "shard");
     if !args.yes {
@@ -253,7 +253,17 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
             preview,
         },
     )?;
-    Ok(Exit::Ok)
+    Ok(conclude(preview, output))
+}
+
+/// Prints the problems that the conversion leaves, and returns the exit code.
+fn conclude(preview: &Preview, output: &Output) -> Exit {
+    findings::print("problem", &preview.problems, output);
+    if preview.problems.is_empty() {
+        Exit::Ok
+    } else {
+        Exit::Conflict
+    }
 }
 
 /// Applies the plan and prints its progress. After a failure, it states how far the run got.
@@ -289,7 +299,12 @@ async fn apply(
         Progress::Warning(warning) => findings::print("warning", slice::from_ref(warning), output),
     };
     let result = apply::run(plan, client, options, report).await;
-    Ok(result.inspect_err(|_| show(&state.borrow()))?)
+    if result.is_err() {
+        // The run may have raised the marks, so that the next run cannot find these problems.
+        findings::note("problem", &plan.preview.problems, output);
+        show(&state.borrow());
+    }
+    Ok(result?)
 }
 
 fn describe(preview: &Preview) -> String {

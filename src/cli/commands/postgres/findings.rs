@@ -9,9 +9,14 @@ const NAMED_SUBJECTS: usize = 3;
 
 pub(super) fn print(kind: &str, findings: &[Finding], output: &Output) {
     if output.format() == Format::Text {
-        for text in describe(kind, findings) {
-            output.note(text);
-        }
+        note(kind, findings, output);
+    }
+}
+
+/// Prints findings in every format, for a run that has no result.
+pub(super) fn note(kind: &str, findings: &[Finding], output: &Output) {
+    for text in describe(kind, findings) {
+        output.note(text);
     }
 }
 
