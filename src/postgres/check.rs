@@ -304,19 +304,9 @@ fn unrecorded_range(sequence: &PlannedSequence<'_>) -> Option<Finding> {
 
 /// Returns a warning for each intact native sequence whose `START` is not the middle of its range.
 fn misplaced_starts(sequence: &PlannedSequence<'_>) -> Vec<Finding> {
-    let Some(ranges) = sequence.decision.ranges() else {
-        return Vec::new();
-    };
     let mut warnings = Vec::new();
-    for (part, local) in sequence.group.locals() {
-        let id = part.id_of(local);
-        let Some(kept) = ranges.kept.get(&id) else {
-            continue;
-        };
-        if ranges.defects.contains_key(&id) || kept.range.sets_start_of(local.sequence) {
-            continue;
-        }
-        let relation = &local.sequence.relation;
+    for (part, local) in sequence.misplaced_starts() {
+        let relation = &local.relation;
         let what = format!(
             "the START of {relation} is not the middle of its range, so RESTART IDENTITY or a schema-only copy can repeat its ids"
         );

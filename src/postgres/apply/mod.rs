@@ -42,6 +42,7 @@ pub(crate) enum Progress<'a> {
     Sequence {
         name: &'a SequenceName,
         number: usize,
+        action: Action,
     },
     Warning(&'a Finding),
 }
@@ -134,12 +135,17 @@ async fn convert_all(
     for conversion in conversions {
         let PlannedSequence { group, .. } = conversion.sequence;
         let name = &group.name;
-        if conversion.sequence.action() == Action::None {
+        let action = conversion.sequence.action();
+        if action == Action::None {
             conversion.refresh().await?;
             continue;
         }
         let number = applied.len() + 1;
-        report(Progress::Sequence { name, number });
+        report(Progress::Sequence {
+            name,
+            number,
+            action,
+        });
         let decision = match prepared.remove(name) {
             Some(decision) => decision,
             None => conversion.prepare().await?,

@@ -17,7 +17,7 @@ use crate::import::existing::value;
 use crate::postgres::apply::journal::Journal;
 use crate::postgres::decide::decision::Decision;
 use crate::postgres::decide::group::{Local, Part};
-use crate::postgres::decide::ranges::{self, KeptRange, Ranges};
+use crate::postgres::decide::ranges::{self, Ranges};
 use crate::postgres::decide::restoration::Restoration;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::Options;
@@ -37,18 +37,12 @@ pub(super) async fn update_starts(
     ranges: &Ranges,
     options: &Options,
 ) -> Result<(), Error> {
-    for local in &part.locals {
-        let Some(KeptRange { range, .. }) = ranges.kept.get(&part.id_of(local)) else {
-            continue;
-        };
-        // The statement would wait for every transaction that has called the sequence.
-        if range.sets_start_of(local.sequence) {
-            continue;
-        }
+    // The statement waits for every transaction that has called the sequence, so the others are spared.
+    for (sequence, range) in ranges.misplaced_starts(part) {
         let ddl = Ddl {
-            subject: &local.sequence.relation,
+            subject: &sequence.relation,
             keys: &[],
-            statement: start_statement(local.sequence, range),
+            statement: start_statement(sequence, range),
             end: End::Commit,
         };
         ddl.run(shard, options.lock_timeout).await?;

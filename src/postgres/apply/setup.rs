@@ -1,13 +1,11 @@
 //! Installs what all sequences of a shard need: the routines, the link, the grants, the guard and
 //! the buffers.
 
-use std::collections::BTreeSet;
-
 use crate::postgres::apply::bands;
 use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::decide::group::Part;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::comparison::StaleCap;
+use crate::postgres::plan::other_changes::schemas_with_buffers;
 use crate::postgres::plan::{Options, Plan};
 use crate::postgres::read::installation;
 use crate::postgres::shard::link::Linker;
@@ -92,7 +90,7 @@ async fn set_up(
     if shard.setup.has_stand_in {
         transaction.execute(FORGET_RANGES).await?;
     }
-    currval::create(transaction, &schemas_with_buffers(survey, plan)).await?;
+    currval::create(transaction, &schemas_with_buffers(survey, sequences)).await?;
     if plan.new_server.is_some() {
         tables.grant(transaction).await?;
         tables.verify(transaction).await?;
@@ -110,17 +108,6 @@ async fn set_up(
         warnings.push(Finding::new(what, hint).on(shard));
     }
     Ok(warnings)
-}
-
-/// Returns the schemas of the keys that have no sequence of their own after this run.
-fn schemas_with_buffers<'a>(survey: &'a Survey, plan: &Plan<'a>) -> BTreeSet<&'a str> {
-    let sequences = plan.comparison.sequences.iter();
-    let (native, buffered): (Vec<_>, Vec<_>) = sequences.partition(|it| it.decision.is_native());
-    let native: BTreeSet<_> = native.iter().map(|it| it.group.name.as_str()).collect();
-    let kept = (survey.converted()).filter(|(_, name)| !native.contains(name));
-    let parts = (buffered.iter()).filter_map(|it| it.group.part(&survey.shard));
-    let keys = kept.map(|(key, _)| key).chain(parts.flat_map(Part::keys));
-    keys.map(|key| key.schema.as_str()).collect()
 }
 
 /// Writes the shard's own record, and removes each key that is no longer converted from the others.

@@ -20,6 +20,7 @@ use crate::postgres::decide::rules;
 use crate::postgres::decide::unused::Holder;
 use crate::postgres::error::Finding;
 use crate::postgres::state::buffer::Mode;
+use crate::postgres::state::keys::LocalSequence;
 use crate::postgres::state::record::SharedSettings;
 
 /// The change to a sequence in the cluster.
@@ -74,6 +75,20 @@ pub(crate) enum Supply {
 pub(crate) struct PlannedSequence<'a> {
     pub(crate) group: Group<'a>,
     pub(crate) decision: Decision,
+}
+
+impl PlannedSequence<'_> {
+    /// Returns each native sequence whose `START` is not the middle of the range that it keeps.
+    pub(crate) fn misplaced_starts(&self) -> Vec<(&Part<'_>, &LocalSequence)> {
+        let Some(ranges) = self.decision.ranges() else {
+            return Vec::new();
+        };
+        let mut found = Vec::new();
+        for part in &self.group.parts {
+            found.extend((ranges.misplaced_starts(part)).map(|(sequence, _)| (part, sequence)));
+        }
+        found
+    }
 }
 
 impl Decision {

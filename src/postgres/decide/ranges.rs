@@ -18,7 +18,7 @@ use crate::postgres::decide::reading::Reading;
 use crate::postgres::decide::unused::{self, Holder, Taken};
 use crate::postgres::error::{Finding, Risk};
 use crate::postgres::state::database::{Database, ShardId};
-use crate::postgres::state::keys::Reference;
+use crate::postgres::state::keys::{LocalSequence, Reference};
 use crate::postgres::state::record::NativeRange;
 use crate::postgres::state::survey::Survey;
 
@@ -197,6 +197,17 @@ impl Ranges {
             count,
             unconfined,
             expected,
+        })
+    }
+
+    /// Returns each sequence of a part that keeps its range, but lacks the `START` of that range.
+    pub(crate) fn misplaced_starts<'a>(
+        &'a self,
+        part: &'a Part<'_>,
+    ) -> impl Iterator<Item = (&'a LocalSequence, &'a NativeRange)> {
+        part.locals.iter().filter_map(|local| {
+            let KeptRange { range, .. } = self.kept.get(&part.id_of(local))?;
+            (!range.sets_start_of(local.sequence)).then_some((local.sequence, range))
         })
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod comparison;
 mod coverage;
 mod early_grants;
 mod late_shards;
+pub(crate) mod other_changes;
 mod overlaps;
 pub(crate) mod preview;
 
@@ -128,6 +129,7 @@ impl<'a> Plan<'a> {
         Error::unless_empty(obstacles)?;
         let overlaps = overlaps::warnings(shards, sequences, &options.wanted).await?;
         preview.warnings.extend(overlaps);
+        preview.other_changes = other_changes::list(shards, surveys, &comparison).await?;
         preview.problems = early_grants::problems(shards, sequences).await?;
         let mut linked = surveys.iter().flat_map(Survey::linked_keys);
         let converted = if is_native && linked.all(|(key, _)| selection.includes(key)) {

@@ -11,6 +11,7 @@ use crate::postgres::decide::group::Local;
 use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::Finding;
 use crate::postgres::plan::comparison::Comparison;
+use crate::postgres::plan::other_changes::OtherChange;
 use crate::postgres::state::buffer::Mode;
 use crate::postgres::state::keys::Key;
 use crate::postgres::state::survey::Survey;
@@ -23,6 +24,7 @@ const REGISTERS: i64 = 7;
 pub(crate) struct Preview {
     pub(crate) shards: Vec<String>,
     pub(crate) sequences: Vec<Planned>,
+    pub(crate) other_changes: BTreeSet<OtherChange>,
     pub(crate) skipped: BTreeSet<Skipped>,
     /// The command finishes despite these, and then fails.
     pub(crate) problems: Vec<Finding>,
@@ -52,7 +54,7 @@ pub(crate) struct Planned {
 pub(crate) enum Action {
     /// A key counts locally, or lacks its default or its sequence.
     Convert,
-    /// Only buffers, ranges or the mark change.
+    /// Only buffers, ranges, a `START` or the mark change.
     Configure,
     None,
 }
@@ -95,6 +97,7 @@ impl Preview {
         Self {
             shards: surveys.iter().map(|it| it.shard.to_string()).collect(),
             sequences: sequences.iter().map(PlannedSequence::describe).collect(),
+            other_changes: BTreeSet::new(),
             skipped: skipped.collect(),
             problems: Vec::new(),
             warnings,
@@ -126,6 +129,7 @@ impl PlannedSequence<'_> {
             || decision.needs_discard()
             || decision.new_ranges().is_some()
             || decision.change == Change::Advance
+            || !self.misplaced_starts().is_empty()
         {
             return Action::Configure;
         }

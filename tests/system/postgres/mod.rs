@@ -85,6 +85,8 @@ postgres_tests! {
     check_accounts_for_sequences_objects_and_shards: "test_check",
     convert_leaves_no_key_counting_locally: "test_coverage",
     late_shard_needs_the_shards_that_may_hold_its_ids: "test_late_shards",
+    convert_fails_once_if_workers_have_leased_stored_ids: "test_early_grants",
+    convert_reports_each_change_to_a_converted_shard: "test_other_changes",
     check_finds_stored_ids_in_many_schemas: "test_many_schemas.StoredIds",
     convert_of_many_schemas_finishes_after_a_kill: "test_many_schemas.Interruptions",
     check_fails_or_damaged_shards_work: "test_damage.RandomDamage",

@@ -206,7 +206,7 @@ class RecordedShards(BufferedShards):
 
         plan = self.call("postgres", "convert", *shards, "--yes")
 
-        changed = [(each["sequence"], each["mode"]) for each in plan["sequences"] if each["action"] != "none"]
+        changed = [(each["sequence"], each["mode"]) for each in plan["sequences"] if each["action"] == "convert"]
         self.assertEqual(changed, [("billing.refunds_id_seq", "native")])
 
     def test_uninstall_leaves_the_native_ranges(self):

@@ -17,6 +17,7 @@ use crate::postgres::apply::{self, Progress};
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::decision::Change;
 use crate::postgres::decide::peers::UNLISTED;
+use crate::postgres::plan::other_changes::{Kind, OtherChange};
 use crate::postgres::plan::preview::{Action, Planned, Preview};
 use crate::postgres::plan::{LastStep, Options, Plan};
 use crate::postgres::read;
@@ -219,41 +220,47 @@ pub(super) async fn run(args: &Args, output: &Output) -> Result<Exit, CliError> 
         }
         return Ok(conclude(preview, output));
     }
-    let shards = counted(surveys.len(), "shard");
     if !args.yes {
+        let shards = counted(surveys.len(), "shard");
         let effect = format!("This changes {shards}, which must be all shards of these tables.");
         confirm(effect, output)?;
     }
 
     apply(&mut plan, &client, &options, output).await?;
     let preview = &plan.preview;
-    let count = |action| {
-        preview
-            .sequences
-            .iter()
-            .filter(|it| it.action == action)
-            .count()
-    };
-    let converted = counted(count(Action::Convert), "sequence");
-    let summary = match options.last_step {
-        LastStep::Cap => format!(
-            "{converted} prepared on {shards}; run the command without --no-switch before the \
-             margins are used up"
-        ),
-        LastStep::Switch => format!(
-            "{converted} converted, {} configured, {} unchanged on {shards}",
-            count(Action::Configure),
-            count(Action::None)
-        ),
-    };
     output.data(
-        summary,
+        summary(preview, options.last_step),
         &Outcome {
             applied: true,
             preview,
         },
     )?;
     Ok(conclude(preview, output))
+}
+
+/// Returns the last line of a finished run.
+fn summary(preview: &Preview, last_step: LastStep) -> String {
+    let count = |action| {
+        let sequences = preview.sequences.iter();
+        sequences.filter(|it| it.action == action).count()
+    };
+    let converted = counted(count(Action::Convert), "sequence");
+    let shards = counted(preview.shards.len(), "shard");
+    if last_step == LastStep::Cap {
+        return format!(
+            "{converted} prepared on {shards}; run the command without --no-switch before the \
+             margins are used up"
+        );
+    }
+    let sequences = format!(
+        "{converted} converted, {} configured, {} unchanged on {shards}",
+        count(Action::Configure),
+        count(Action::None)
+    );
+    match preview.other_changes.len() {
+        0 => sequences,
+        others => format!("{sequences}, and {}", counted(others, "other change")),
+    }
 }
 
 /// Prints the problems that the conversion leaves, and returns the exit code.
@@ -289,12 +296,13 @@ async fn apply(
         Progress::Recovering => show("recovering the marks from the shards"),
         Progress::Linking => show("connecting the shards to the cluster"),
         Progress::Rehearsing => show("rehearsing"),
-        Progress::Sequence { name, number } => {
+        Progress::Sequence {
+            name,
+            number,
+            action,
+        } => {
             show(&format!("[{number}/{total}] {name}"));
-            state.replace(format!(
-                "the conversion is unfinished; run the command again soon, because the local \
-                 sequences of {name} may be capped"
-            ));
+            state.replace(unfinished(name, action));
         }
         Progress::Warning(warning) => findings::print("warning", slice::from_ref(warning), output),
     };
@@ -305,6 +313,17 @@ async fn apply(
         show(&state.borrow());
     }
     Ok(result?)
+}
+
+/// Returns the advice after a failure during or after the work on this sequence.
+fn unfinished(name: &SequenceName, action: Action) -> String {
+    if action != Action::Convert {
+        return "the conversion is unfinished; run the command again".to_owned();
+    }
+    format!(
+        "the conversion is unfinished; run the command again soon, because the local sequences of \
+         {name} may be capped"
+    )
 }
 
 fn describe(preview: &Preview) -> String {
@@ -327,6 +346,7 @@ fn describe(preview: &Preview) -> String {
             counted(unchanged.len(), "sequence")
         ));
     }
+    lines.extend(other_changes(preview));
     let mut skipped: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for it in &preview.skipped {
         skipped.entry(it.reason).or_default().push(it.key.as_str());
@@ -335,6 +355,25 @@ fn describe(preview: &Preview) -> String {
         lines.push(format!("skipped {}: {reason}", findings::abridged(&keys)));
     }
     format!("{table}{}", lines.join("\n"))
+}
+
+/// Returns a line for each kind of change that the table does not show.
+fn other_changes(preview: &Preview) -> Vec<String> {
+    let mut subjects: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for OtherChange { kind, subject } in &preview.other_changes {
+        subjects.entry(*kind).or_default().push(subject.as_str());
+    }
+    let line = |(kind, subjects): (Kind, Vec<&str>)| {
+        let change = match kind {
+            Kind::UpdateRoutines => "update the routines in",
+            Kind::InstallFunction => "install the function",
+            Kind::MoveStart => "move the START of",
+            Kind::RemoveCap => "remove the cap of",
+            Kind::ForgetShard => "forget the shard",
+        };
+        format!("will {change} {}", findings::abridged(&subjects))
+    };
+    subjects.into_iter().map(line).collect()
 }
 
 fn cells(planned: &Planned) -> [String; 7] {
