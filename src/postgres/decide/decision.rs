@@ -3,6 +3,7 @@
 //! Invariant: after the decision is applied, the sequence's mark is above every id that a listed
 //! shard has stored or holds, and above every id that a local sequence can still reach.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
 use highwater_common::sequence::Settings;
@@ -20,8 +21,9 @@ use crate::postgres::decide::rules;
 use crate::postgres::decide::unused::Holder;
 use crate::postgres::error::Finding;
 use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::keys::LocalSequence;
+use crate::postgres::state::keys::{Key, LocalSequence};
 use crate::postgres::state::record::SharedSettings;
+use crate::postgres::state::survey::Survey;
 
 /// The change to a sequence in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -390,7 +392,7 @@ impl Group<'_> {
                 format!("{name} has no ids left between {highest_id} and its maximum {max_value}"),
                 lost_settings
                     .and_then(|settings| self.higher_maximum_hint(settings, *highest_id))
-                    .unwrap_or_else(|| self.widen_hint()),
+                    .unwrap_or_else(|| self.widen_hint(*highest_id)),
             ),
             Conflict::Blocks { size } => Finding::new(
                 format!("a shard may use blocks of {size} ids, but {name} has a smaller increment"),
@@ -399,9 +401,33 @@ impl Group<'_> {
         }
     }
 
-    fn widen_hint(&self) -> String {
+    fn widen_hint(&self, highest_id: u64) -> String {
         let fix = self.repair_or_skip("widen its keys and sequences");
-        format!("{fix}; see docs/operate/shards.md#widen-a-key")
+        let widen = format!("{fix}; see docs/operate/shards.md#widen-a-key");
+        let sequences = Vec::from_iter(self.new_narrow_sequences(highest_id));
+        if sequences.is_empty() {
+            return widen;
+        }
+        format!(
+            "if a new table has taken the name of another, give it its own sequence: first run `convert` \
+             on all shards with --table {} --sequence {}_2; otherwise {widen}",
+            sequences.join(" --table "),
+            self.name
+        )
+    }
+
+    /// Returns the arguments that select the new keys of converted shards that end at or below `id`.
+    fn new_narrow_sequences(&self, id: u64) -> BTreeSet<String> {
+        // A key that one shard has converted must use the same sequence on all shards.
+        let shared = self.surveys.iter().flat_map(Survey::shared_keys);
+        let shared: BTreeSet<_> = shared.map(|(key, _)| key.path()).collect();
+        let is_new_and_narrow = |key: &&Key| key.max_value <= id && !shared.contains(&key.path());
+        self.locals()
+            .filter(|(part, local)| {
+                part.knows_sequence() && local.keys.iter().all(is_new_and_narrow)
+            })
+            .map(|(_, local)| local.sequence.argument())
+            .collect()
     }
 }
 

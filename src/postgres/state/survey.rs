@@ -150,14 +150,26 @@ impl Survey {
     /// Finds the recorded range of each local sequence. A migration can rename a sequence or its table, or
     /// replace the sequence, so any one of its name, its key and its bounds identifies it.
     fn find_ranges(&mut self) {
+        let sequences = self
+            .keys
+            .iter()
+            .filter_map(|key| key.source.local_sequence());
+        let by_oid: BTreeMap<_, _> = sequences.map(|it| (it.oid, it)).collect();
         let mut by_name: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
         for (name, record) in &self.records.sequences {
             for local in &record.locals {
-                let found = local.range.as_ref().map(|range| (name, local, range));
+                let Some(range) = &local.range else {
+                    continue;
+                };
+                // A renamed sequence keeps its range, even if a new sequence has taken its name.
+                let owner = by_oid
+                    .get(&local.original.oid)
+                    .filter(|it| range.confines(it));
+                let relation = owner.map_or(&local.original.relation, |it| &it.relation);
                 by_name
-                    .entry(&local.original.relation)
+                    .entry(relation)
                     .or_default()
-                    .extend(found);
+                    .push_back((name, local, range));
             }
         }
         for sequence in self
@@ -174,10 +186,7 @@ impl Survey {
         }
         let mut unmatched: Vec<_> = by_name.into_values().flatten().collect();
         type Test = fn(&LocalRecord, &NativeRange, &Key, &LocalSequence) -> bool;
-        let tests: [Test; 3] = [
-            |record, range, _, sequence| {
-                record.original.oid == sequence.oid && range.confines(sequence)
-            },
+        let tests: [Test; 2] = [
             |record, _, key, _| !key.is_inherited && record.keys.contains(&key.owned_path()),
             |_, range, key, sequence| range.confines(sequence) && range.is_anchored_at(key),
         ];

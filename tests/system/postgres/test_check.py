@@ -387,6 +387,36 @@ class Sharing(Reports):
         (planned,) = self.convert(wide, "--join")["sequences"]
         self.assertEqual((planned["cluster_change"], planned["max_value"]), ("join", 2**31 - 1))
 
+    def test_narrow_table_with_the_former_name_of_a_wide_one_gets_its_own_sequence(self):
+        rename_table = "ALTER TABLE photos RENAME TO photos_old"
+        rename_both = f"{rename_table}; ALTER SEQUENCE photos_id_seq RENAME TO photos_old_id_seq"
+        for setting, rename in [("--reserve=15m", rename_table), ("--native", rename_table), ("--native", rename_both)]:
+            with self.subTest(rename, setting=setting):
+                self.setUp()
+                shards = [self.shard(f"SELECT setval('photos_id_seq', {2**32})") for _ in range(2)]
+                self.convert(*shards, setting)
+                for shard in shards:
+                    shard.run(f"{rename}; CREATE TABLE photos (id serial PRIMARY KEY)")
+                (obstacle,) = self.obstacles(*shards)
+
+                self.convert(
+                    *shards, *hinted_option(obstacle["hint"], "--table"), *hinted_option(obstacle["hint"], "--sequence")
+                )
+
+                self.convert(*shards)
+                self.check(*shards)
+                self.assert_shared(*(shard.insert() for shard in shards))
+                self.assert_shared(*(shard.insert("photos_old") for shard in shards), above=2**32)
+
+    def test_narrow_key_of_a_late_shard_is_not_offered_another_sequence(self):
+        first = self.shard(f"SELECT setval('photos_id_seq', {2**32})")
+        self.convert(first)
+        late = self.shard(key="serial")
+
+        for shards in [first, late], [late]:
+            (obstacle,) = self.obstacles(*shards)
+            self.assertRegex(obstacle["hint"], "^widen its keys")
+
     def test_imported_sequence_needs_no_flag_and_gets_a_warning_once_it_has_granted_ids(self):
         shard = self.shard("SELECT setval('photos_id_seq', 5000)")
         marks = self.directory() / "marks.csv"
