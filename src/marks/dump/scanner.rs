@@ -6,6 +6,8 @@
 //!
 //! A character set or a conversion can hide a closing quote, and the string then swallows the
 //! statements after it. The output of `mysqldump` is regular enough to prove such a misreading.
+//! It escapes the line breaks in its rows, but copies the server's text of each definition. That
+//! text can have line breaks in any name, in a routine, and in some strings of a view or a table.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -20,6 +22,14 @@ const STRING_BYTES_MAX: usize = 1024;
 /// The number of bytes that can be inspected ahead. It covers the longest dollar-quote tag.
 const LOOKAHEAD_BYTES: usize = 80;
 const BUFFER_BYTES: usize = 64 * 1024;
+/// The starts of the lines that `mysqldump` writes after the definition of a table or a view, and
+/// of those that have a counter.
+const MYSQLDUMP_LINES: [&str; 4] = [
+    "/*!",
+    "SET character_set_client = ",
+    "CREATE TABLE `",
+    "INSERT INTO `",
+];
 
 /// How far `Scanner::code` reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -281,8 +291,8 @@ impl<'a> Scanner<'a> {
             if byte == b'\n' && is_value {
                 return self.stop_misreading(line);
             }
-            // A name or a list of GTIDs can span lines, but not the end of a statement.
-            if byte == b'\n' && matches!(self.previous, [_, b';'] | [b';', b'\r']) {
+            // Any other string or name can span lines, but not the dump's own statements.
+            if byte == b'\n' && self.is_between_statements() {
                 return self.stop_misreading(line);
             }
             if byte == quote && self.ahead().get(1) != Some(&quote) {
@@ -298,6 +308,19 @@ impl<'a> Scanner<'a> {
             let length = if is_pair { 2 } else { 1 };
             self.consume(length, if self.text.len() < limit { whole } else { 0 });
         }
+    }
+
+    /// Returns whether the line break ahead separates two statements of `mysqldump`.
+    fn is_between_statements(&mut self) -> bool {
+        if !matches!(self.previous, [_, b';'] | [b';', b'\r']) {
+            return false;
+        }
+        let line = self.ahead().get(1..).unwrap_or_default();
+        let mut rests = MYSQLDUMP_LINES
+            .iter()
+            .filter_map(|start| line.strip_prefix(start.as_bytes()));
+        // A backtick inside a name is doubled.
+        rests.any(|rest| !rest.starts_with(b"`"))
     }
 
     /// Ends the source inside the current statement, because the string on `line` was misread.

@@ -249,6 +249,18 @@ fn string_may_span_lines_where_its_tool_writes_it_so() {
         ),
         (
             MYSQLDUMP_SIGN,
+            "/*!50001 CREATE VIEW `v` AS SELECT\n 1 AS `concat('BEGIN;\nINSERT INTO ``t``', a)` */;",
+        ),
+        (
+            MYSQLDUMP_SIGN,
+            "/*!50001 VIEW `v` AS select group_concat(`a` separator ';\n') AS `b` from `t` */;",
+        ),
+        (
+            MYSQLDUMP_SIGN,
+            "CREATE TABLE `u` (`x;\ny` text) ENGINE=x;\nINSERT INTO `u` (`x;\ny`) VALUES ('');",
+        ),
+        (
+            MYSQLDUMP_SIGN,
             "DELIMITER ;;\nCREATE PROCEDURE p() INSERT t VALUES ('x;\ny');;\nDELIMITER ;",
         ),
     ] {
@@ -263,6 +275,9 @@ fn mysqldump_with_a_misread_string_is_rejected() {
         "INSERT INTO `t` VALUES (1,'x?),(2,'y'),(3,'z?),(4,'y');",
         "CREATE TABLE `u` (`id` int) COMMENT='x?;\nCREATE TABLE `v` (`id` int) COMMENT='x?;",
         "DROP TABLE `x?;\nCREATE TABLE `v` (`id` int) ENGINE=x;\nDROP TABLE `y?;",
+        "CREATE TABLE `u` (`id` int) COMMENT='x?;\nINSERT INTO `u` VALUES (1,'y?);",
+        "CREATE TABLE `u` (`x? int) ENGINE=x;\n/*!40101 SET a = 1 */;\nDROP TABLE `y?;",
+        "CREATE VIEW `v` AS SELECT 1 AS `x?;\nSET character_set_client = @a;\nDROP TABLE `y?;",
     ] {
         for end in ["\n", "\r\n"] {
             let found = outcome(&mysql_table(MYSQLDUMP_SIGN, statements).replace('\n', end));

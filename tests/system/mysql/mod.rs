@@ -1,4 +1,4 @@
-//! Runs the guide's recipe for an `AUTO_INCREMENT` column on MariaDB and on MySQL.
+//! Runs the guide's recipe for an `AUTO_INCREMENT` column, and imports dumps, on MariaDB and MySQL.
 
 use std::path::Path;
 
@@ -57,4 +57,15 @@ async fn band_recipe_moves_writers_and_survives_mistakes_on_mysql() {
 async fn band_recipe_fits_other_setups_on_mysql() {
     assert_passes_on_mysql("test_bands.Setups").await;
     assert_passes_on_mysql("test_bands.ReleasedBands").await;
+}
+
+#[tokio::test]
+async fn dump_with_line_breaks_is_imported_unless_it_is_misread_on_mariadb() {
+    assert_passes_on_mariadb("test_dumps").await;
+}
+
+#[tokio::test]
+#[ignore = "tests another server: run scripts/test-release"]
+async fn dump_with_line_breaks_is_imported_unless_it_is_misread_on_mysql() {
+    assert_passes_on_mysql("test_dumps").await;
 }

@@ -13,6 +13,7 @@ from tools import run
 MYSQL = os.environ.get("HIGHWATER_TEST_MYSQL")
 SERVER = f"{MYSQL}/mysqld" if MYSQL else "/usr/sbin/mariadbd"
 CLIENT = f"{MYSQL}/mysql" if MYSQL else "mariadb"
+DUMP = f"{MYSQL}/mysqldump" if MYSQL else "mariadb-dump"
 
 
 def free_port():
