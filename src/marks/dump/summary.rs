@@ -55,6 +55,8 @@ enum State {
 struct Context<'a> {
     objects: &'a Objects,
     purpose: Purpose,
+    /// Whether the dump defines any table or sequence, which a data-only dump does not.
+    has_definitions: bool,
     /// Whether any table has the option `AUTO_INCREMENT=`.
     has_auto_increment_values: bool,
 }
@@ -64,9 +66,11 @@ pub(super) fn add(dump: &Objects, list: &mut List<'_>) {
     let objects = &dump.all;
     let has_value =
         |table: &Object| table.kind == Kind::AutoIncrement && table.counter.position.is_some();
+    let is_defined = |object: &Object| object.kind == Kind::Sequence || object.width > 0;
     let context = Context {
         objects: dump,
         purpose: list.purpose,
+        has_definitions: objects.iter().any(is_defined),
         has_auto_increment_values: objects.iter().any(has_value),
     };
     let columns = id_columns(objects);
@@ -220,7 +224,10 @@ fn state(object: &Object, counter: &Counter, context: Context<'_>) -> State {
     if object.kind != Kind::Undefined || counter.increment.is_some() {
         return State::Complete;
     }
-    // A data-only dump creates no extension.
+    // A data-only dump omits every definition, even if a line that creates an extension was added.
+    if !context.has_definitions {
+        return State::NoDefinition;
+    }
     if context.objects.has_extension {
         return State::InExtension;
     }

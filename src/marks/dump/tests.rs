@@ -208,7 +208,7 @@ fn missing_position_is_reported_with_its_cause() {
         ),
         ("/*!40101 SET NAMES gbk */;", "utf8mb4"),
         (
-            "CREATE EXTENSION e; SELECT setval('a', 1);",
+            "CREATE EXTENSION e; CREATE TABLE t (id int); SELECT setval('a', 1);",
             "increment 1: \"a\"",
         ),
         (

@@ -190,11 +190,35 @@ async fn data_only_dump_advances_sequences_but_creates_none() {
 }
 
 #[tokio::test]
+async fn data_only_dump_creates_no_sequence_after_an_added_extension() {
+    let node = Fixture::start().await;
+
+    for rows in [
+        "",
+        "COPY t (id) FROM stdin;\n7\n\\.\n",
+        "INSERT INTO t (id) VALUES (7);",
+    ] {
+        let dump = format!("CREATE EXTENSION pgcrypto;\n{rows}SELECT setval('blocks', 1001);");
+
+        node.run("sequence import -", &dump, 3);
+    }
+
+    node.run("sequence show blocks", "", 3);
+}
+
+#[tokio::test]
 async fn dump_that_is_not_data_only_creates_a_sequence_without_its_definition() {
     let node = Fixture::start().await;
 
     for (name, definition) in [
-        ("cron.jobid_seq", "CREATE EXTENSION pg_cron"),
+        (
+            "cron.jobid_seq",
+            "CREATE EXTENSION pg_cron; CREATE TABLE t (id uuid)",
+        ),
+        (
+            "cron.runid_seq",
+            "CREATE EXTENSION pg_cron; CREATE SEQUENCE s; SELECT setval('s', 1)",
+        ),
         ("t_id_seq", "CREATE TABLE t (id serial)"),
         ("altered", "ALTER SEQUENCE altered INCREMENT 1"),
     ] {
