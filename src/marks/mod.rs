@@ -72,7 +72,7 @@ pub(crate) struct Mark {
     /// The settings that the entry specifies. A column type has become `max_value`.
     pub(crate) settings: CreateBody,
     pub(crate) origin: Origin,
-    /// Present in an export of Highwater.
+    /// Present in an export of Highwater, except for a counter that moves to another cluster.
     pub(crate) state: Option<SequenceState>,
 }
 

@@ -155,6 +155,50 @@ async fn move_requires_a_named_and_retired_sequence() {
 }
 
 #[tokio::test]
+async fn import_of_a_move_reports_early_grants_and_that_of_another_export_does_not() {
+    let old = Fixture::start().await;
+    let new = Fixture::start().await;
+    for name in ["copied", "moved"] {
+        old.sequence(&[&format!("create {name}")]);
+        old.run(&format!("lease {name} 1000"), "", 0);
+        new.sequence(&[&format!("create {name}")]);
+        new.next(name);
+    }
+    old.sequence(&["retire moved"]);
+    let copied = old.run("sequence export copied", "", 0).out;
+    let moved = old.run("sequence export moved --move", "", 0).out;
+
+    new.run("sequence import -", &copied, 0);
+    let first = new.run("sequence import -", &moved, 4);
+
+    assert!(first.out.ends_with("restart the workers of moved\n"));
+    assert_eq!(new.next("moved"), 1_001);
+    new.run("sequence import -", &moved, 0);
+}
+
+#[tokio::test]
+async fn move_keeps_every_setting_and_mark() {
+    let old = Fixture::start().await;
+    let new = Fixture::start().await;
+    old.sequence(&[
+        "create blocks --start 2 --increment 50 --column integer --max-lease 7",
+        "create events --time js",
+        "advance events 4503599627370496",
+        "create unused --start 0",
+    ]);
+    old.next("blocks");
+    // The sequence is far ahead of the clock, so it must exist before the import.
+    new.sequence(&["create events --time js"]);
+    let before = old.export();
+    old.sequence(&["retire blocks", "retire events", "retire unused"]);
+
+    let moved = old.run("sequence export blocks events unused --move", "", 0);
+    new.run("sequence import -", &moved.out, 0);
+
+    assert_eq!(new.export(), before);
+}
+
+#[tokio::test]
 async fn hint_for_a_sequence_ahead_of_the_clock_keeps_its_layout_and_mark() {
     let old = Fixture::start().await;
     let new = Fixture::start().await;

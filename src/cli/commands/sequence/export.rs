@@ -63,7 +63,8 @@ struct Entry<'a> {
     max_lease: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     time_layout: Option<String>,
-    highwater_state: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    highwater_state: Option<&'static str>,
 }
 
 #[derive(Debug, Serialize)]
@@ -126,6 +127,13 @@ async fn read_named(args: &Args, reads: Reads<'_>) -> Result<Vec<SequenceBody>, 
     Ok(sequences)
 }
 
+/// Returns the state of a moved sequence. An entry without a state is an ordinary line of a list,
+/// whose import reports the ids that the new cluster has granted too early.
+fn moved_state(found: &SequenceBody) -> Option<SequenceState> {
+    // A time-based sequence has no early grants, and only an export may put it far ahead of the clock.
+    found.time.map(|_| SequenceState::Active)
+}
+
 /// Prints the array in parts.
 struct Printer<'a> {
     output: &'a Output,
@@ -139,7 +147,7 @@ impl Printer<'_> {
         for found in page {
             let mut entry = self.entry(found);
             if args.is_move {
-                entry.highwater_state = SequenceState::Active.name();
+                entry.highwater_state = moved_state(found).map(SequenceState::name);
             }
             let line = serde_json::to_string(&entry).map_err(|error| CliError::Output {
                 source: error.into(),
@@ -173,7 +181,7 @@ impl Printer<'_> {
             cache: found.cache,
             max_lease: found.max_lease,
             time_layout: found.time.map(|layout| layout.to_string()),
-            highwater_state: SequenceState::of(found).name(),
+            highwater_state: Some(SequenceState::of(found).name()),
         }
     }
 

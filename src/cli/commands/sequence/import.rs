@@ -54,7 +54,7 @@ them, but its mark is raised.
 
 If the import advances a counter that has already granted ids, those ids may be
 in use. The mark is raised, but the exit code is 4: restart the counter's
-workers. This does not apply to the output of `sequence export`.";
+workers. This does not apply to a `sequence export` without --move.";
 
 const STOP_WARNING: &str =
     "warning: ids will repeat unless the source was stopped before this export";
