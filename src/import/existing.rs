@@ -79,6 +79,21 @@ pub(crate) fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
     next.is_some_and(|next| mark.at_least() < next)
 }
 
+/// Takes a mark as it is written if its sequence has granted that id. The id is then Highwater's own,
+/// and its last digits can be zeros by chance.
+pub(crate) fn trust_granted_ids(marks: &mut [Mark], existing: &Existing) {
+    for mark in marks.iter_mut().filter(|mark| mark.rounding_allowance > 0) {
+        let written = mark.at_least().saturating_sub(mark.rounding_allowance);
+        let found = existing.get(&mark.sequence);
+        // Without the index of a grant, the mark is from an advance or an earlier import.
+        let granted = found.and_then(|found| found.index.and(found.high));
+        if granted.is_some_and(|granted| written <= value(granted)) {
+            mark.value = Some(written.into());
+            mark.rounding_allowance = 0;
+        }
+    }
+}
+
 /// Unwraps a mark or a setting, which always fits in 64 bits.
 pub(crate) fn value(number: Number) -> u64 {
     number.get().unwrap_or(u64::MAX)

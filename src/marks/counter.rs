@@ -8,6 +8,7 @@ use highwater_common::wire::{Column, CreateBody, Number};
 
 use super::Origin;
 use super::entry::{Entry, is_null};
+use super::number::rounding_error;
 use super::report::Warning;
 
 /// The `max_value` of a sequence that is created without one, 2^53 - 1.
@@ -225,6 +226,7 @@ impl Counter {
         let has_mark = origin != Origin::StoredIds || mark > 0;
         Ok(Entry {
             value: has_mark.then_some(number(mark)?),
+            rounding_error: u64::try_from(position.value).map_or(0, rounding_error),
             settings: settings(values, max_value)?,
             sequence,
             origin,

@@ -27,6 +27,8 @@ pub(super) struct Cell<'a> {
 pub(super) struct Entry {
     pub(super) sequence: SequenceName,
     pub(super) value: Option<Number>,
+    /// The most that the value has lost if the file has passed through a spreadsheet.
+    pub(super) rounding_error: u64,
     pub(super) settings: CreateBody,
     pub(super) origin: Origin,
     pub(super) state: Option<SequenceState>,
@@ -87,9 +89,6 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     }
     let settings = settings(&sequence, &body)?;
     let mark = value.map_or(0, |value| value.get().unwrap_or(u64::MAX));
-    if number::may_be_rounded(mark) {
-        warnings.push(Warning::Rounded(sequence.to_string(), mark));
-    }
     // A counter that was never used is one increment below its start.
     let start = settings.start();
     if !is_unused && mark.saturating_add(settings.increment().get()) < start {
@@ -108,6 +107,7 @@ pub(super) fn parse(cells: &[Cell<'_>]) -> Result<Entry, Problem> {
     Ok(Entry {
         sequence,
         value,
+        rounding_error: number::rounding_error(mark),
         settings: body,
         origin: Origin::List,
         state,

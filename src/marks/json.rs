@@ -12,7 +12,7 @@ use super::columns::{self, Column, Field};
 use super::entry::Cell;
 use super::number::is_digits;
 use super::report::{Excerpt, Problem, Warning};
-use super::{LINE_BYTES_MAX, List, Purpose, systems, too_long, too_many_entries};
+use super::{Format, LINE_BYTES_MAX, List, Purpose, systems, too_long, too_many_entries};
 
 const FIX: &str = r#"write each entry as {"sequence":"photos","at_least":5000}"#;
 /// Maximum number of ignored keys that are remembered, so that each causes only one warning.
@@ -47,6 +47,7 @@ fn read<'a>(
     elements: impl Iterator<Item = serde_json::Result<&'a RawValue>>,
     list: &mut List<'_>,
 ) {
+    list.format = Format::Json;
     let mut line = 1;
     let mut counted = 0;
     let mut ignored = BTreeSet::new();

@@ -69,6 +69,8 @@ pub(crate) struct Mark {
     pub(crate) sequence: SequenceName,
     /// The mark, or `None` if the entry has only settings.
     pub(crate) value: Option<Number>,
+    /// The part of the mark that only covers the digits that a spreadsheet may have dropped.
+    pub(crate) rounding_allowance: u64,
     /// The settings that the entry specifies. A column type has become `max_value`.
     pub(crate) settings: CreateBody,
     pub(crate) origin: Origin,
@@ -207,10 +209,19 @@ pub(crate) enum Purpose {
     Floors,
 }
 
+/// The format of a file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Format {
+    Table,
+    Json,
+    Dump,
+}
+
 /// Collects the entries, errors and warnings of one file.
 pub(crate) struct List<'a> {
     file: Arc<str>,
     purpose: Purpose,
+    format: Format,
     /// The entries of earlier files, followed by those of this file.
     marks: Vec<Mark>,
     /// The number of entries of earlier files.
@@ -228,6 +239,7 @@ impl List<'_> {
         Self {
             file: file.into(),
             purpose,
+            format: Format::Table,
             earlier: marks.len(),
             marks,
             skip: &[],
@@ -325,13 +337,14 @@ impl List<'_> {
             .any(|skipped| skipped == name || skipped.strip_prefix("public.") == Some(name))
     }
 
-    fn add(&mut self, line: usize, entry: Entry) {
+    fn add(&mut self, line: usize, mut entry: Entry) {
         if self.is_skipped(entry.sequence.as_str()) {
             return;
         }
         if self.entries_max <= self.marks.len() {
             return self.report.abort(line, too_many_entries());
         }
+        let rounding_allowance = self.cover_rounding(&mut entry);
         for warning in entry.warnings {
             self.report.warn(line, warning);
         }
@@ -342,10 +355,36 @@ impl List<'_> {
             },
             sequence: entry.sequence,
             value: entry.value,
+            rounding_allowance,
             settings: entry.settings,
             origin: entry.origin,
             state: entry.state,
         });
+    }
+
+    /// Raises a mark to the highest value that a spreadsheet could have rounded down to it. Returns
+    /// the difference.
+    fn cover_rounding(&self, entry: &mut Entry) -> u64 {
+        let is_exact = match self.format {
+            Format::Table => false,
+            // Any JSON but an export may have been converted from a spreadsheet.
+            Format::Json => entry.state.is_some(),
+            Format::Dump => true,
+        };
+        let Some(written) = entry.value.and_then(Number::get).filter(|_| !is_exact) else {
+            return 0;
+        };
+        // The source has no value above its maximum.
+        let max_value = entry.settings.max_value.and_then(Number::get);
+        let room = max_value.unwrap_or(u64::MAX).saturating_sub(written);
+        let allowance = entry.rounding_error.min(room);
+        if allowance > 0 {
+            let highest = written + allowance;
+            entry.value = Some(highest.into());
+            let warning = Warning::Rounded(entry.sequence.clone(), highest);
+            entry.warnings.push(warning);
+        }
+        allowance
     }
 }
 

@@ -80,10 +80,12 @@ pub(super) fn parse(text: &str) -> Result<Reading, NumberError> {
     integer(&digits).and_then(from_float)
 }
 
-/// Returns whether a spreadsheet could have produced `value` by replacing digits with zeros.
-pub(super) fn may_be_rounded(value: u64) -> bool {
+/// Returns the most that `value` has lost if a spreadsheet replaced its last digits with zeros.
+pub(super) fn rounding_error(value: u64) -> u64 {
     let digits = value.to_string();
-    digits.get(SPREADSHEET_DIGITS..).is_some_and(is_zeros)
+    let zeros = digits.get(SPREADSHEET_DIGITS..).filter(|it| is_zeros(it));
+    let zeros = zeros.unwrap_or_default();
+    zeros.bytes().fold(0, |error, _zero| error * 10 + 9)
 }
 
 /// Returns whether two neighboring cells could be the start of one number with digit grouping.

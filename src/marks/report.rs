@@ -78,10 +78,10 @@ pub(super) enum Warning {
     #[error("{} could also be a decimal; it is read as the larger number, {}", Excerpt(.0), .1)]
     Ambiguous(String, u64),
     #[error(
-        "the mark of {0}, {1}, has only zeros after its 15th digit, so a spreadsheet may have \
-         rounded it down; compare it with the source"
+        "the value of {0} has only zeros after its 15th digit, so a spreadsheet may have rounded \
+         it down; the mark can be as high as {1}"
     )]
-    Rounded(String, u64),
+    Rounded(SequenceName, u64),
     #[error(
         "{} is read as two columns; if it is one number, remove the digit grouping",
         Excerpt(.0)

@@ -5,7 +5,6 @@
 use super::columns::{Column, Field, normalize};
 use super::counter::{Counter, Meaning, Position};
 use super::entry::{self, Cell};
-use super::number;
 use super::report::{Problem, Warning};
 
 /// One system's table. A header matches if it has the name column, the value column and the other
@@ -371,10 +370,6 @@ fn integer(
     let is_negative = cell.text.starts_with('-');
     let text = cell.text.strip_prefix('-').unwrap_or(cell.text);
     let magnitude = entry::parse_number(&Cell { text, ..cell }, name, warnings)?;
-    let magnitude = magnitude.get().unwrap_or(u64::MAX);
-    if cell.field == Field::AtLeast && number::may_be_rounded(magnitude) {
-        warnings.push(Warning::Rounded(name.to_owned(), magnitude));
-    }
-    let magnitude = i128::from(magnitude);
+    let magnitude = i128::from(magnitude.get().unwrap_or(u64::MAX));
     Ok(Some(if is_negative { -magnitude } else { magnitude }))
 }

@@ -309,6 +309,41 @@ fn unknown_or_incomplete_export_is_rejected_with_its_line_and_cause() {
 }
 
 #[test]
+fn mark_covers_the_digits_that_a_spreadsheet_may_have_dropped() {
+    const LIST: &str = "sequence,at_least\np,@";
+    const JSON: &str = r#"{"sequence":"p","at_least":@}"#;
+    const EXPORT: &str = r#"{"sequence":"p","at_least":@,"highwater_state":"active"}"#;
+    const CUT: u64 = 72_157_623_227_190_400;
+    for (text, written, mark) in [
+        (LIST, 100_000_000_000_000, 100_000_000_000_000),
+        (LIST, CUT + 10, CUT + 10),
+        (EXPORT, CUT, CUT),
+        (LIST, 1_000_000_000_000_000, 1_000_000_000_000_009),
+        (LIST, CUT, CUT + 99),
+        (LIST, u64::MAX - 51_615, u64::MAX),
+        (JSON, CUT, CUT + 99),
+        (
+            "sequence,at_least,highwater_state\np,@,active",
+            CUT,
+            CUT + 99,
+        ),
+        ("sequence,at_least,max_value\np,@,@", CUT, CUT),
+        ("biz_tag,max_id\np,@", CUT, CUT + 99),
+        ("table_name,auto_increment\np,@", CUT, CUT + 98),
+    ] {
+        let text = text.replace('@', &written.to_string());
+
+        assert_eq!(
+            entries(Purpose::Marks, &text),
+            format!("p={mark}"),
+            "{text}"
+        );
+    }
+    let floor = entries(Purpose::Floors, &format!("p={CUT}"));
+    assert_eq!(floor, format!("p={}", CUT + 99));
+}
+
+#[test]
 fn suspicious_list_is_accepted_with_a_warning() {
     for (text, warning) in [
         ("sequence,at_least,note\np,7,x", "\"note\" is ignored"),

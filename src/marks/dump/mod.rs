@@ -28,7 +28,7 @@ use super::columns::Field;
 use super::entry::{self, Cell};
 use super::report::{Excerpt, Problem, Warning};
 use super::systems::TABLES;
-use super::{List, too_many_entries};
+use super::{Format, List, too_many_entries};
 
 /// The default names of counter tables, for a dump that does not name their columns.
 const COUNTER_TABLES: [&str; 3] = ["leaf_alloc", "tiny_id_info", "hibernate_sequence"];
@@ -36,6 +36,7 @@ const COUNTER_TABLES: [&str; 3] = ["leaf_alloc", "tiny_id_info", "hibernate_sequ
 const UNSAFE_NAMES: [&str; 5] = ["big5", "cp932", "gb18030", "gbk", "sjis"];
 
 pub(crate) fn read(source: &mut dyn Read, dialect: Dialect, list: &mut List<'_>) -> io::Result<()> {
+    list.format = Format::Dump;
     let mut dump = Dump {
         scanner: Scanner::new(source, dialect),
         dialect,

@@ -245,9 +245,43 @@ async fn data_only_dump_takes_the_increment_from_the_dump_of_another_shard() {
 }
 
 #[tokio::test]
+async fn mark_that_ends_in_zeros_is_raised_unless_it_is_known_to_be_exact() {
+    const CUT: u64 = 72_157_623_227_190_400;
+    let node = Fixture::start().await;
+    let list = |name| format!("sequence,at_least,column\n{name},{CUT},bigint");
+    let dump = format!(
+        "CREATE TABLE `leaf` (`biz_tag` text, `max_id` bigint) ENGINE=x;
+         INSERT INTO `leaf` VALUES ('dumped', {CUT});"
+    );
+
+    node.run("sequence import -", &dump, 0);
+    assert_eq!(node.next("dumped"), CUT + 1);
+    node.history(
+        "own",
+        &format!("sequence create @ --column bigint --start {CUT}; lease @"),
+        0,
+    );
+    node.run("sequence check -", &list("own"), 0);
+    node.run("sequence import -", &list("own"), 0);
+    assert_eq!(node.next("own"), CUT + 1);
+
+    node.history(
+        "cut",
+        &format!("sequence create @ --column bigint; sequence advance @ {CUT}"),
+        0,
+    );
+    node.run("sequence check -", &list("cut"), 10);
+    node.run("sequence import -", &list("cut"), 0);
+    node.run("sequence check -", &list("cut"), 0);
+    assert_eq!(node.next("cut"), CUT + 100);
+}
+
+#[tokio::test]
 async fn import_moves_a_time_based_sequence_at_most_a_day_ahead() {
     let node = Fixture::start().await;
-    let id_after = |hours: u64| (clock::unix_ms() + hours * HOUR_MS - 1_288_834_974_657) << 22;
+    // An odd id does not end in zeros, which the import would raise.
+    let id_after =
+        |hours: u64| ((clock::unix_ms() + hours * HOUR_MS - 1_288_834_974_657) << 22) + 1;
     let list = |id| format!("sequence,at_least\np,{id}");
     let near = id_after(23);
     let far = id_after(25);

@@ -78,13 +78,14 @@ async fn check(
     output: &Output,
 ) -> Result<Report, CliError> {
     let checked = marks.len();
-    let (marks, notes) = resolve(client, marks).await?;
+    let (mut marks, notes) = resolve(client, marks).await?;
     for note in notes {
         output.note(note);
     }
     let names = marks.iter().map(|mark| &mark.sequence);
     let existing = existing::read(client, names).await?;
     if !args.margin {
+        existing::trust_granted_ids(&mut marks, &existing);
         if existing.values().any(may_have_margin) {
             output.note(MARGIN_NOTE);
         }

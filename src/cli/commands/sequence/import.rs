@@ -200,6 +200,7 @@ async fn apply(
     }
     let names = marks.iter().map(|mark| &mark.sequence);
     let existing = existing::read(client, names).await.map_err(read_error)?;
+    existing::trust_granted_ids(&mut marks, &existing);
 
     // A name keeps its highest mark.
     warn_of_repeated_names(&marks, output);
