@@ -142,7 +142,9 @@ impl<'a> Destination<'a> {
     /// Returns the result of an entry that has no part in the common commit.
     async fn settle(self, mark: &Mark) -> Result<Option<Sent>, ClientError> {
         let found = self.existing.get(&mark.sequence);
-        if let Some(problem) = rejections::find(mark, found, clock::unix_ms()) {
+        if let Some(problem) =
+            rejections::find(mark, found, clock::unix_ms(), self.commands, self.run)
+        {
             let fix = Some(problem.hint.clone());
             let sent = Sent::rejected(mark, problem);
             return Ok(Some(Sent { fix, ..sent }));

@@ -1,9 +1,12 @@
 //! Rejects the entries that the cluster would accept, but that the import knows to be unsafe.
 
+use highwater_client::Run;
+use highwater_common::sequence::NUMBER_SAFE_MAX;
 use highwater_common::wire::{Problem, ProblemCode, SequenceBody};
 
 use super::existing::{is_covered, value};
-use crate::marks::Mark;
+use super::shell::ShellCommands;
+use crate::marks::{Mark, Origin};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
@@ -13,15 +16,15 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 const LEAD_MS_MAX: u64 = DAY_MS;
 
 /// Returns the reason why an entry must not be sent, if there is one. `found` is its sequence.
-pub(super) fn find(mark: &Mark, found: Option<&SequenceBody>, now_ms: u64) -> Option<Problem> {
-    // The default increment of 1 would make the blocks of a larger increment overlap.
+pub(super) fn find(
+    mark: &Mark,
+    found: Option<&SequenceBody>,
+    now_ms: u64,
+    commands: &ShellCommands,
+    run: Run,
+) -> Option<Problem> {
     if found.is_none() && mark.lacks_definition() {
-        return Some(local_problem(
-            ProblemCode::UnknownSequence,
-            "the sequence does not exist, and a data-only dump lacks its increment".to_owned(),
-            "import a dump that has the schema and the data, or first create the sequence with \
-             the increment of its source",
-        ));
+        return Some(cannot_create(mark, commands, run));
     }
     let days = excessive_lead_ms(mark, found, now_ms)? / DAY_MS;
     let unit = if days == 1 { "day" } else { "days" };
@@ -31,6 +34,36 @@ pub(super) fn find(mark: &Mark, found: Option<&SequenceBody>, now_ms: u64) -> Op
         "check that the sequence has the time layout of its generator; see \
          docs/guide/migrate.md#snowflake-generators",
     ))
+}
+
+/// Explains why a dump does not create the entry's sequence.
+fn cannot_create(mark: &Mark, commands: &ShellCommands, run: Run) -> Problem {
+    let Origin::TableWithRow { counter, max_value } = mark.origin else {
+        // The default increment of 1 would make the blocks of a larger increment overlap.
+        return local_problem(
+            ProblemCode::UnknownSequence,
+            "the sequence does not exist, and a data-only dump lacks its increment".to_owned(),
+            "import a dump that has the schema and the data, or first create the sequence with \
+             the increment of its source",
+        );
+    };
+    let last_id = mark.at_least();
+    let id_max = mark.settings.max_value.map_or(NUMBER_SAFE_MAX, value);
+    let import_row = commands.import(&mark.sequence, counter, max_value, run);
+    let import_ids = commands.import(&mark.sequence, last_id, id_max, run);
+    local_problem(
+        ProblemCode::UnknownSequence,
+        format!(
+            "the sequence does not exist, and the table may have 2 counters: its ids have reached \
+             {last_id}, and its only row has the number {counter}"
+        ),
+        &format!(
+            "if clients increment that number without WHERE, run `{import_row}`; if they need ids \
+             for new rows, run `{import_ids}`; for an UPDATE with WHERE, add --skip {} and see \
+             docs/reference/import.md#counter-rows-per-tenant",
+            mark.sequence
+        ),
+    )
 }
 
 /// Returns the lead that the entry would give a time-based sequence, if it is above the limit.

@@ -1,5 +1,6 @@
 //! Builds the shell commands that the hints of an import or a create suggest.
 
+use highwater_client::Run;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::CreateBody;
 
@@ -14,6 +15,23 @@ impl ShellCommands {
     /// Returns the command that retires a sequence.
     pub(super) fn retire(&self, name: &SequenceName) -> String {
         format!("highwater sequence retire {name}{}", self.connection)
+    }
+
+    /// Returns the command that imports one mark. A dry run suggests another dry run, because its
+    /// source may still be running.
+    pub(super) fn import(
+        &self,
+        name: &SequenceName,
+        mark: u64,
+        max_value: u64,
+        run: Run,
+    ) -> String {
+        let flag = if run == Run::Dry { " --dry-run" } else { "" };
+        format!(
+            "printf 'sequence,at_least,max_value\\n{name},{mark},{max_value}\\n' | \
+             highwater sequence import -{flag}{}",
+            self.connection
+        )
     }
 
     /// Returns the command that creates a sequence with these settings.

@@ -113,9 +113,12 @@ impl Mark {
         self.state.is_some()
     }
 
-    /// Returns whether the entry has only the position of a sequence, and not its increment.
+    /// Returns whether the entry can advance a sequence, but is not enough to create one.
     pub(crate) fn lacks_definition(&self) -> bool {
-        matches!(self.origin, Origin::LastValue | Origin::NextValue)
+        matches!(
+            self.origin,
+            Origin::LastValue | Origin::NextValue | Origin::TableWithRow { .. }
+        )
     }
 
     /// Raises a last value to the end of the block with `increment` ids that it may have started.
@@ -166,7 +169,7 @@ impl Mark {
             Origin::List => self.is_export(),
             Origin::Counter => self.settings.increment.is_some(),
             Origin::LastValue => true,
-            Origin::NextValue | Origin::StoredIds => false,
+            Origin::NextValue | Origin::TableWithRow { .. } | Origin::StoredIds => false,
         }
     }
 
@@ -196,6 +199,9 @@ pub(crate) enum Origin {
     LastValue,
     /// The mark is 1 below the next value of a sequence whose increment is unknown.
     NextValue,
+    /// The mark is from a table's `AUTO_INCREMENT`, but the table's name may stand for the higher
+    /// counter in its only row. `max_value` is the limit of that counter's column.
+    TableWithRow { counter: u64, max_value: u64 },
     /// The mark is the highest stored id of a Highwater sequence, so it is only a lower bound.
     StoredIds,
 }

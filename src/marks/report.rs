@@ -122,10 +122,7 @@ pub(super) enum Doubt {
          sequence gets increment 1"
     )]
     InExtension,
-    #[error(
-        "if the rows of these tables are counters, their ids will repeat unless you --skip the \
-         table and import its rows as a list"
-    )]
+    #[error("if the rows of these tables are counters, --skip the table and import them as a list")]
     OwnCounters,
 }
 

@@ -4,14 +4,15 @@
 
 use std::iter::successors;
 
+use highwater_common::sequence::NUMBER_SAFE_MAX;
+
 use super::super::counter::{Counter, Meaning, Unusable};
 use super::super::report::{Doubt, Problem, Warning};
 use super::super::{List, Origin, Purpose};
 use super::objects::{Kind, Object, Objects, Source, TableColumn};
 
-const NO_ROWS: &str = "the dump has no rows, so the import cannot see counter rows; a row that is \
-    not imported can continue from its table's AUTO_INCREMENT and repeat ids, so if a table has \
-    counter rows, see docs/reference/import.md#counter-rows-per-tenant";
+const NO_ROWS: &str = "the dump has no rows, so the import cannot see counter rows; if a table has \
+    any, --skip it and import them as a list";
 const NO_DEFAULTS: &str = "the dump has no column defaults, as with --data-only, so the ids from \
     highwater.next_id are not read and can repeat";
 /// Parts of the names that applications give to their own counter tables and columns.
@@ -140,9 +141,9 @@ fn with_stored_ids(object: &Object, places: &[Place<'_>]) -> Counter {
     counter
 }
 
-/// Warns once about a MySQL dump without rows, in which `may_hold_counters` can find nothing.
+/// Warns once about a MySQL dump without rows, in which `counter_columns` can find nothing.
 fn warn_if_rows_are_missing(objects: &[Object], list: &mut List<'_>) {
-    // A restore creates no sequence that a row could use as its fallback.
+    // A restore creates no sequence that could restart a row's counter.
     if list.purpose == Purpose::Floors {
         return;
     }
@@ -166,7 +167,7 @@ fn add_object(object: &Object, places: &[Place<'_>], context: Context<'_>, list:
     if list.is_skipped(name) {
         return;
     }
-    if may_hold_counters(object) {
+    if counter_columns(object).next().is_some() {
         list.report.doubt(line, name, Doubt::OwnCounters);
     }
 
@@ -175,7 +176,7 @@ fn add_object(object: &Object, places: &[Place<'_>], context: Context<'_>, list:
         State::NoCounter => return,
         State::CounterTable => return list.report.doubt(line, name, Doubt::NoColumn),
         State::Unusable(reason) => return list.omit(line, name, reason),
-        State::Complete => Origin::Counter,
+        State::Complete => origin_of_only_row(object, &counter).unwrap_or(Origin::Counter),
         State::NoDefinition => origin_without_definition(&counter),
         State::InExtension => {
             list.report.doubt(line, name, Doubt::InExtension);
@@ -274,6 +275,28 @@ fn origin_without_definition(counter: &Counter) -> Origin {
     Origin::NextValue
 }
 
+/// Returns the origin of a table's counter if the table's only row may be a higher counter. A
+/// statement without `WHERE` updates that row, and uses the sequence with the table's name.
+fn origin_of_only_row(table: &Object, counter: &Counter) -> Option<Origin> {
+    if table.rows != 1 {
+        return None;
+    }
+    let mark = counter.entry(Origin::Counter).ok()?.value?.get()?;
+    let column = counter_columns(table).max_by_key(|column| column.highest)?;
+    if column.highest <= mark {
+        return None;
+    }
+    // The ids stay JSON numbers unless they have outgrown them.
+    let mut max_value = column.limit?;
+    if column.highest < NUMBER_SAFE_MAX {
+        max_value = max_value.min(NUMBER_SAFE_MAX);
+    }
+    Some(Origin::TableWithRow {
+        counter: column.highest,
+        max_value,
+    })
+}
+
 /// Returns the reason why a counter's stored ids are not checked, if there is one.
 fn unchecked_ids(places: &[Place<'_>]) -> Option<Doubt> {
     // No column belongs to the counter, as with a sequence that only the application calls.
@@ -325,18 +348,18 @@ fn parent_column<'a>(child: Place<'a>, objects: &'a [Object]) -> Option<Place<'a
     })
 }
 
-/// Returns whether the rows resemble counters of the application's own design. This causes only a
-/// warning, and never changes a mark.
-fn may_hold_counters(table: &Object) -> bool {
+/// Returns the columns that resemble counters of the application's own design. They never change a
+/// mark.
+fn counter_columns(table: &Object) -> impl Iterator<Item = &TableColumn> {
+    let columns = table.columns.iter();
+    columns.filter(|column| may_be_counter(table, column))
+}
+
+fn may_be_counter(table: &Object, column: &TableColumn) -> bool {
     // The columns of a partition or a child table get their values as those of the parent do.
     if !table.parents.is_empty() {
         return false;
     }
-    let mut columns = table.columns.iter();
-    columns.any(|column| may_be_counter(table, column))
-}
-
-fn may_be_counter(table: &Object, column: &TableColumn) -> bool {
     // The database generates the values, and not the application.
     if column.source != Source::None {
         return false;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::imports::Fixture;
 use super::lists::backup;
 use crate::support::cli::{CliOutput, highwater};
+use crate::support::examples::run;
 
 const HOUR_MS: u64 = 60 * 60 * 1_000;
 
@@ -242,6 +243,72 @@ async fn data_only_dump_takes_the_increment_from_the_dump_of_another_shard() {
     node.run(&import, "SELECT setval('p', 1020);", 0);
 
     assert_eq!([node.next("p"), node.next("p")], [1_101, 1_151]);
+}
+
+/// Returns the dump of a table whose `AUTO_INCREMENT` has reached 10.
+fn table_dump(name: &str, columns: &str, rows: &str) -> String {
+    format!(
+        "CREATE TABLE `{name}` (`id` int AUTO_INCREMENT, {columns}) AUTO_INCREMENT=11;
+         INSERT INTO `{name}` VALUES {rows};"
+    )
+}
+
+#[tokio::test]
+async fn dump_creates_no_sequence_for_a_table_whose_only_row_may_be_a_higher_counter() {
+    let node = Fixture::start().await;
+    let wide = "`a` text, `b` text, `price` int";
+
+    for (case, (columns, rows, exit)) in [
+        ("`stub` char(1)", "(10,'a')", 0),
+        ("`value` int", "(1,10)", 0),
+        ("`value` int", "(1,NULL)", 0),
+        ("`value` int", "(1,5000),(2,6000)", 0),
+        ("`flag` tinyint", "(1,100)", 0),
+        (wide, "(1,'a','b',5000)", 0),
+        ("`value` int", "(1,11)", 3),
+        (
+            "`a` text, `b` text, `last_number` int",
+            "(1,'a','b',5000)",
+            3,
+        ),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let name = format!("t{case}");
+
+        node.run("sequence import -", &table_dump(&name, columns, rows), exit);
+
+        node.run(&format!("sequence show {name}"), "", exit);
+    }
+}
+
+#[tokio::test]
+async fn hints_for_a_table_with_one_counter_row_import_either_number() {
+    let node = Fixture::start().await;
+    let directory = tempfile::tempdir().unwrap();
+
+    for (name, choice, next, max_value) in [
+        ("row", 0, 5_001, "4294967295"),
+        ("ids", 1, 11, "2147483647"),
+    ] {
+        let dump = table_dump(name, "`last_number` int unsigned", "(1,5000)");
+        // The hint of a rehearsal creates nothing.
+        for import in ["sequence import - --dry-run", "sequence import -"] {
+            let errors = node.run(import, &dump, 3).err;
+            let mut commands = errors.split('`').skip(1).step_by(2);
+            run(directory.path(), "", commands.nth(choice).expect(&errors));
+        }
+
+        node.run("sequence import -", &dump, 0);
+
+        assert_eq!(node.next(name), next);
+        let shown = node.run(&format!("sequence show {name} --json"), "", 0).out;
+        assert!(shown.contains(max_value), "{shown}");
+    }
+    let dump = table_dump("keyed", "`last_number` int", "(1,5000)");
+    let others = table_dump("other", "`title` text", "(1,'a')");
+    node.run("sequence import - --skip keyed", &(dump + &others), 0);
 }
 
 #[tokio::test]
