@@ -79,8 +79,8 @@ pub(crate) fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
     next.is_some_and(|next| mark.at_least() < next)
 }
 
-/// Takes a mark as it is written if its sequence has granted that id. The id is then Highwater's own,
-/// and its last digits can be zeros by chance.
+/// Takes a mark as it is written if its sequence has granted that id. The id is then Highwater's
+/// own, and its last digits can be zeros by chance.
 pub(crate) fn trust_granted_ids(marks: &mut [Mark], existing: &Existing) {
     for mark in marks.iter_mut().filter(|mark| mark.rounding_allowance > 0) {
         let written = mark.at_least().saturating_sub(mark.rounding_allowance);

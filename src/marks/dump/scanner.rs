@@ -7,7 +7,7 @@
 //! A character set or a conversion can hide a closing quote, and the string then swallows the
 //! statements after it. The output of `mysqldump` is regular enough to prove such a misreading.
 //! It escapes the line breaks in its rows, but copies the server's text of each definition. That
-//! text can have line breaks in any name, in a routine, and in some strings of a view or a table.
+//! text can have line breaks in any name, in a routine, and on MySQL in a partition's comment.
 
 use std::io::{self, ErrorKind, Read};
 

@@ -253,7 +253,7 @@ fn string_may_span_lines_where_its_tool_writes_it_so() {
         ),
         (
             MYSQLDUMP_SIGN,
-            "/*!50001 VIEW `v` AS select group_concat(`a` separator ';\n') AS `b` from `t` */;",
+            "CREATE TABLE `u` (`a` int) ENGINE=x /*!50100 (PARTITION p COMMENT = 'x;\ny') */;",
         ),
         (
             MYSQLDUMP_SIGN,

@@ -1,4 +1,4 @@
-"""Imports real dumps that have a line break after a semicolon wherever the server or the dump program keeps one."""
+"""Imports real dumps of a schema whose names and strings have a line break after a semicolon."""
 
 import shlex
 
@@ -10,9 +10,11 @@ NAME = "`x;\ny`"
 SCHEMA = [
     "ALTER DATABASE blog CHARACTER SET utf8mb4",
     "CREATE TABLE a (id serial, title text) AUTO_INCREMENT=1000 COMMENT '表'",
+    # MySQL does not escape the comment of a partition.
     f"""CREATE TABLE b (id serial, {NAME} varchar(99) DEFAULT {TEXT} COMMENT {TEXT}, kind enum({TEXT}),
-        computed text AS (concat({NAME}, {TEXT})), KEY {NAME} ({NAME}) COMMENT {TEXT}, CONSTRAINT `c;\nd` CHECK ({NAME} <> ';\n'))
-        AUTO_INCREMENT=2000 COMMENT {TEXT} PARTITION BY RANGE (id) (PARTITION `p;\nq` VALUES LESS THAN MAXVALUE COMMENT {TEXT})""",
+        computed text AS (concat({NAME}, {TEXT})), KEY {NAME} ({NAME}) COMMENT {TEXT},
+        CONSTRAINT `c;\nd` CHECK ({NAME} <> ';\n')) AUTO_INCREMENT=2000 COMMENT {TEXT}
+        PARTITION BY RANGE (id) (PARTITION `p;\nq` VALUES LESS THAN MAXVALUE COMMENT 'x;\ny')""",
     f"CREATE VIEW b_unnamed AS SELECT concat({TEXT}, id) FROM a",
     f"CREATE VIEW b_joined AS SELECT group_concat(title SEPARATOR {TEXT}) AS `表` FROM a AS {NAME}",
     "CREATE TABLE c (id serial, title text) AUTO_INCREMENT=3000 COMMENT '表'",

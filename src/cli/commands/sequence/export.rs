@@ -130,7 +130,7 @@ async fn read_named(args: &Args, reads: Reads<'_>) -> Result<Vec<SequenceBody>, 
 /// Returns the state of a moved sequence. An entry without a state is an ordinary line of a list,
 /// whose import reports the ids that the new cluster has granted too early.
 fn moved_state(found: &SequenceBody) -> Option<SequenceState> {
-    // A time-based sequence has no early grants, and only an export may put it far ahead of the clock.
+    // A time-based sequence has no early grants, and needs a state to be far ahead of the clock.
     found.time.map(|_| SequenceState::Active)
 }
 
