@@ -816,28 +816,17 @@ CREATE OR REPLACE FUNCTION highwater.request_refill(
     link text, sequence_name text, fewest bigint, needed bigint, most bigint, is_optional boolean, deadline_ms bigint)
 RETURNS highwater.id_range
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
-DECLARE
-    -- After a downgrade, a node lacks highwater_refill, so only small ranges are safe.
-    old_node_size CONSTANT bigint := 100;
-    is_old_node boolean := false;
 BEGIN
     WHILE most >= fewest LOOP
         BEGIN
-            IF is_old_node THEN
-                RETURN highwater.request_range(link, sequence_name, most);
-            END IF;
             PERFORM highwater.await_response(link, format('SELECT * FROM highwater_refill(%L, %s, %s, %s)',
                 highwater.quoted(sequence_name), fewest, most, is_optional::text), deadline_ms - highwater.clock_ms());
             RETURN highwater.read_range(link);
         EXCEPTION WHEN OTHERS THEN
-            IF SQLSTATE = '0A000' AND NOT is_old_node THEN
-                is_old_node := true;
-                most := least(most, old_node_size);
-            ELSIF most > 1 AND highwater.is_too_large(SQLSTATE) THEN
-                most := least(most / 2, CASE WHEN SQLSTATE = '53400' THEN needed END);
-            ELSE
+            IF most <= 1 OR NOT highwater.is_too_large(SQLSTATE) THEN
                 RAISE;
             END IF;
+            most := least(most / 2, CASE WHEN SQLSTATE = '53400' THEN needed END);
             PERFORM highwater.read_ids(link);
         END;
     END LOOP;

@@ -25,7 +25,6 @@ class Proxy(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), None)
         self.node_port = node_port
         self.port = self.server_address[1]
-        self.refill_name = b"highwater_refill"
         self.refills = 0
         self.is_open = threading.Event()
         self.is_open.set()
@@ -52,7 +51,7 @@ class Proxy(socketserver.ThreadingTCPServer):
                     return
                 if source is shard:
                     request = data
-                    node.sendall(request.replace(b"highwater_refill", self.refill_name))
+                    node.sendall(request)
                     continue
                 if b"highwater_refill" in request:
                     self.refills += 1
@@ -251,13 +250,6 @@ class OneNode(ConvertedShard):
         with self.app.transaction():
             self.take()
             self.assertEqual(value(self.app, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"), 0)
-
-    def test_node_without_the_refill_statement_supplies_small_ranges(self):
-        self.create()
-        self.use_proxy().refill_name = b"unknown_function"
-
-        self.assertEqual(self.take(250), list(range(1, 251)))
-        self.assertLessEqual(self.ids_left(), 200)
 
 
 class ThreeNodes(ConvertedShard):
