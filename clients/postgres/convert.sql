@@ -92,19 +92,28 @@ CREATE OR REPLACE FUNCTION highwater.probe(address text, sequence_names text[]) 
 LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     link CONSTANT text := 'highwater_probe';
-    name text;
+    -- Waiting for a response costs more than reading it, so this many statements share one query.
+    batch_size CONSTANT integer := 20;
+    names text[];
     cluster text;
     ignored text;
 BEGIN
     ignored := highwater.close_link(link);
     ignored := highwater.open_link(link, address);
     cluster := highwater.query_value(link, 'SHOW highwater_cluster_id');
-    FOREACH name IN ARRAY sequence_names LOOP
+    FOR batch_start IN 1..cardinality(sequence_names) BY batch_size LOOP
+        names := sequence_names[batch_start : batch_start + batch_size - 1];
         -- No range has at least 1 and at most 0 ids.
-        PERFORM highwater.await_response(link, format('SELECT * FROM highwater_refill(%L, 1, 0, false)', highwater.quoted(name)),
-            highwater.response_timeout_ms());
-        PERFORM highwater.read_range(link);
-        PERFORM highwater.read_ids(link);
+        PERFORM highwater.await_response(link,
+            string_agg(format('SELECT * FROM highwater_refill(%L, 1, 0, false)', highwater.quoted(name)), ';'),
+            2 * highwater.response_timeout_ms()) FROM unnest(names) AS name;
+        -- An empty result follows those of the statements. Unlike a blocking read, the loop obeys statement_timeout.
+        FOR number IN 0..cardinality(names) LOOP
+            WHILE highwater.is_busy(link) LOOP
+                PERFORM pg_sleep(0.001);
+            END LOOP;
+            ignored := highwater.read_range(link);
+        END LOOP;
     END LOOP;
     ignored := highwater.close_link(link);
     RETURN cluster;

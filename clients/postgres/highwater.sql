@@ -1356,15 +1356,22 @@ BEGIN
     END LOOP;
 END $$;
 
+-- Returns the name of each buffer. SQL would parse all settings again in each statement that calls `reserves`.
+CREATE OR REPLACE FUNCTION highwater.buffer_names() RETURNS text[] LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
+BEGIN
+    RETURN ARRAY(SELECT jsonb_object_keys(highwater.settings()));
+END $$;
+
 -- Returns the setting of one buffer or of each, its unused ids, and how long they last at the recent rate.
 CREATE OR REPLACE FUNCTION highwater.reserves(sequence_name text DEFAULT NULL) RETURNS TABLE (
     sequence text, reserve_seconds float8, max_age_seconds float8, ids_left bigint, seconds_left float8)
 LANGUAGE sql SET search_path FROM CURRENT AS $$
     SELECT name, reserve_ms / 1000.0, max_age_ms / 1000.0, ids,
         CASE WHEN ids = 0 OR max_age_ms IS NOT NULL THEN 0 ELSE round(ids / nullif(ids_per_ms, 0) / 1000) END
-    FROM jsonb_object_keys(highwater.settings()) AS name, highwater.read_buffer(name), LATERAL (
+    FROM unnest(CASE WHEN sequence_name IS NULL THEN highwater.buffer_names() ELSE ARRAY[sequence_name] END) AS name,
+        highwater.read_buffer(name), LATERAL (
         SELECT CASE WHEN is_own AND (max_age_ms IS NULL OR NOT is_due) THEN current_ids + spare_ids ELSE 0 END) AS unused (ids)
-    WHERE name = coalesce(sequence_name, name)
+    WHERE num_nonnulls(reserve_ms, max_age_ms) > 0
     ORDER BY name
 $$;
 

@@ -11,6 +11,7 @@
 //! That precedes every switch, because a switched default would call the stand-in.
 
 mod bands;
+mod full_reserves;
 mod journal;
 mod native;
 mod restored_name;
@@ -22,6 +23,7 @@ use std::collections::BTreeMap;
 use highwater_client::{Client, Run};
 use highwater_common::sequence::SequenceName;
 
+use crate::postgres::apply::full_reserves::FullReserves;
 use crate::postgres::apply::sequence::Conversion;
 use crate::postgres::decide::decision::{Decision, PlannedSequence, Supply};
 use crate::postgres::decide::group::Part;
@@ -130,6 +132,7 @@ async fn convert_all(
     report: &impl Fn(Progress<'_>),
 ) -> Result<BTreeMap<SequenceName, Decision>, Error> {
     let mut prepared = replace_stand_ins(plan, conversions).await?;
+    let full = FullReserves::read(plan).await?;
     let mut unproven: Vec<_> = plan.shards.iter().collect();
     let mut applied = BTreeMap::new();
     for conversion in conversions {
@@ -137,7 +140,7 @@ async fn convert_all(
         let name = &group.name;
         let action = conversion.sequence.action();
         if action == Action::None {
-            conversion.refresh().await?;
+            conversion.refresh(&full).await?;
             continue;
         }
         let number = applied.len() + 1;

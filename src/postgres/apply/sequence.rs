@@ -22,6 +22,7 @@ use highwater_client::{Client, Run};
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
+use crate::postgres::apply::full_reserves::FullReserves;
 use crate::postgres::apply::journal::Journal;
 use crate::postgres::apply::native::{self, Assignment};
 use crate::postgres::decide::decision::{Change, Decision, PlannedSequence, granted_id};
@@ -148,10 +149,13 @@ impl<'a> Conversion<'a> {
 
     /// Updates the records of a sequence that needs no change, and fills the reserves that a restart
     /// has emptied.
-    pub(super) async fn refresh(&self) -> Result<(), Error> {
+    pub(super) async fn refresh(&self, full: &FullReserves) -> Result<(), Error> {
         let decision = self.planned();
         each(self.parts(), async |(shard, part)| {
             self.cap(shard, part, decision).await?;
+            if full.contains(shard, &self.sequence.group.name) {
+                return Ok(());
+            }
             self.fill(shard, part, decision).await
         })
         .await?;

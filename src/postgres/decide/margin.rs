@@ -35,7 +35,7 @@ pub(crate) struct Counter {
     increment: u64,
     pub(crate) max_value: u64,
     /// The highest id in the keys that it supplies.
-    stored_id: u64,
+    pub(crate) stored_id: u64,
     /// Whether those keys have ids between its values, as they do if each value is a block of ids.
     has_blocks: bool,
 }

@@ -14,7 +14,7 @@ use crate::postgres::decide::peers::Peers;
 use crate::postgres::decide::recovery::MARGIN_HINT;
 use crate::postgres::decide::rules::{self, CONVERT_HINT, REPAIR, STAGING};
 use crate::postgres::error::{Error, Finding, Risk};
-use crate::postgres::read::constraints;
+use crate::postgres::read::constraints::Constraints;
 use crate::postgres::read::sequences::{self, has_code};
 use crate::postgres::shard::{Shard, each, parts_of};
 use crate::postgres::sql::RELEASE;
@@ -42,6 +42,8 @@ pub(crate) struct StaleCap<'a> {
 pub(crate) struct Comparison<'a> {
     pub(crate) sequences: Vec<PlannedSequence<'a>>,
     pub(crate) stale_caps: Vec<StaleCap<'a>>,
+    /// The constraints of the keys that have or will get a sequence of their own, or still count locally.
+    pub(super) constraints: Constraints,
     pub(crate) peers: Peers,
     pub(crate) cluster: String,
     /// `convert` removes these.
@@ -70,6 +72,7 @@ impl<'a> Comparison<'a> {
         let mut comparison = Self {
             sequences: Vec::new(),
             stale_caps: Vec::new(),
+            constraints: Constraints::default(),
             differences: Vec::new(),
             obstacles: rules::disagreements(surveys, &wanted.selection),
             local_keys: Vec::new(),
@@ -234,11 +237,11 @@ impl<'a> Comparison<'a> {
         wanted: &Wanted,
     ) -> Result<(), Error> {
         let mut readings = Vec::new();
-        for group in groups {
-            match sequences::ids(&group, shards, group.former_cluster(&self.cluster)).await {
+        let found = sequences::ids_of_each(&groups, shards, &self.cluster).await?;
+        for (group, reading) in groups.into_iter().zip(found) {
+            match reading {
                 Ok(reading) => readings.push((group, reading)),
-                Err(Error::Problems(problems)) => self.obstacles.extend(problems),
-                Err(error) => return Err(error),
+                Err(problems) => self.obstacles.extend(problems),
             }
         }
         let existing = existing::read(client, readings.iter().map(|(it, _)| &it.name)).await?;
@@ -266,15 +269,17 @@ impl<'a> Comparison<'a> {
                             MARGIN_HINT.clone_into(&mut finding.hint);
                         }
                     }
-                    let sequence = PlannedSequence { group, decision };
-                    self.undecided
-                        .extend(sequence.rejected_native_ids(shards).await?);
-                    self.add(sequence);
+                    self.add(PlannedSequence { group, decision });
                 }
                 // A new token would let the shards lease from this sequence too.
                 Err(obstacle) if is_selected || is_behind => self.obstacles.push(obstacle),
                 Err(_) => {}
             }
+        }
+        self.constraints = Constraints::read(shards, &self.sequences).await?;
+        for sequence in &self.sequences {
+            let rejected = sequence.rejected_native_ids(shards, &self.constraints);
+            self.undecided.extend(rejected.await?);
         }
         Ok(())
     }
@@ -325,7 +330,11 @@ impl<'a> Comparison<'a> {
 impl PlannedSequence<'_> {
     /// Returns a finding for each constraint that rejects the next id of an intact range. The ranges are
     /// far apart, so a migration that works on one shard can fail the inserts of another.
-    async fn rejected_native_ids(&self, shards: &[Shard]) -> Result<Vec<Finding>, Error> {
+    async fn rejected_native_ids(
+        &self,
+        shards: &[Shard],
+        constraints: &Constraints,
+    ) -> Result<Vec<Finding>, Error> {
         let Some(ranges) = self.decision.ranges() else {
             return Ok(Vec::new());
         };
@@ -334,7 +343,8 @@ impl PlannedSequence<'_> {
             for local in &part.locals {
                 if let Some(kept) = ranges.kept.get(&part.id_of(local)) {
                     problems.extend(
-                        constraints::test(shard, &local.keys, &[kept.next_id])
+                        constraints
+                            .test(shard, &local.keys, &[kept.next_id])
                             .await?
                             .problems,
                     );

@@ -89,7 +89,7 @@ impl<'a> Plan<'a> {
         preview.warnings.extend(gaps.warnings);
         obstacles.extend(late_shards::obstacles(shards, &comparison, &options.wanted).await?);
         let inspected = each(shards.iter().zip(surveys), async |(shard, survey)| {
-            inspect(shard, survey, &comparison.sequences, options).await
+            inspect(shard, survey, &comparison, options).await
         });
         for found in inspected.await? {
             obstacles.extend(found.problems);
@@ -197,12 +197,12 @@ fn is_native(surveys: &[Survey], sequences: &[PlannedSequence<'_>], wanted: &Wan
 async fn inspect(
     shard: &Shard,
     survey: &Survey,
-    sequences: &[PlannedSequence<'_>],
+    comparison: &Comparison<'_>,
     options: &Options,
 ) -> Result<constraints::Rejections, Error> {
     let mut found = constraints::Rejections::default();
     let mut switched = Vec::new();
-    for PlannedSequence { group, decision } in sequences {
+    for PlannedSequence { group, decision } in &comparison.sequences {
         let Some(part) = group.part(shard) else {
             continue;
         };
@@ -224,7 +224,7 @@ async fn inspect(
         // A constraint on the remainder accepts only one of two consecutive ids.
         let second_id = (first_id + decision.settings.increment).min(limits.max_value);
         let ids = Vec::from_iter([first_id, second_id].into_iter().chain(last_id));
-        let mut rejections = constraints::test(shard, &keys, &ids).await?;
+        let mut rejections = comparison.constraints.test(shard, &keys, &ids).await?;
         for problem in rejections
             .problems
             .iter_mut()

@@ -1,17 +1,23 @@
 //! Tests the first shared ids against the constraints of a key. It only reads, so a dry run and the
 //! preview report the result too. clients/postgres/constraints.sql lists the rules.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 use tokio_postgres::error::SqlState;
 
+use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::Shard;
-use crate::postgres::sql::{self, identifier, literal};
+use crate::postgres::shard::{Shard, each};
+use crate::postgres::sql::{self, identifier};
+use crate::postgres::state::database::ShardId;
 use crate::postgres::state::keys::Key;
 
 /// A condition on the values of one column.
 #[derive(Debug, Deserialize)]
 struct Rule {
+    relation_oid: u32,
+    column: String,
     name: String,
     condition: String,
     /// The column's type.
@@ -28,42 +34,93 @@ pub(crate) struct Rejections {
     pub(crate) warnings: Vec<Finding>,
 }
 
-/// Returns a finding for each rule of these keys that rejects one of these ids.
-pub(crate) async fn test(shard: &Shard, keys: &[&Key], ids: &[u64]) -> Result<Rejections, Error> {
-    let mut rejections = Rejections::default();
-    for key in keys
-        .iter()
-        .filter(|key| !key.is_inherited && !key.is_free_sequence())
-    {
-        test_key(shard, key, ids, &mut rejections).await?;
+/// The rules of keys, by the shard, the table's number and the column.
+#[derive(Debug, Default)]
+pub(crate) struct Constraints(BTreeMap<(ShardId, u32, String), Vec<Rule>>);
+
+impl Constraints {
+    /// Reads the rules of the keys that count locally, are native or become native.
+    pub(crate) async fn read(
+        shards: &[Shard],
+        sequences: &[PlannedSequence<'_>],
+    ) -> Result<Self, Error> {
+        let found = each(shards, async |shard| {
+            read_rules(shard, &tested_keys(shard, sequences)).await
+        });
+        let mut constraints = Self::default();
+        for (shard, rules) in shards.iter().zip(found.await?) {
+            for rule in rules {
+                let key = (shard.id, rule.relation_oid, rule.column.clone());
+                constraints.0.entry(key).or_default().push(rule);
+            }
+        }
+        Ok(constraints)
     }
-    Ok(rejections)
+
+    /// Returns a finding for each rule of these keys that rejects one of these ids.
+    pub(crate) async fn test(
+        &self,
+        shard: &Shard,
+        keys: &[&Key],
+        ids: &[u64],
+    ) -> Result<Rejections, Error> {
+        let mut rejections = Rejections::default();
+        for key in keys {
+            let relation = &key.relation;
+            let rules = self
+                .0
+                .get(&(shard.id, key.relation_oid, key.column.clone()));
+            for rule in rules.into_iter().flatten() {
+                let Some(id) = first_rejected(shard, key, rule, ids).await? else {
+                    continue;
+                };
+                let Rule { name, hint, .. } = rule;
+                if rule.is_advice {
+                    let what =
+                        format!("{relation} would get the id {id}, which fits only its {name}");
+                    rejections.warnings.push(Finding::new(what, hint).on(shard));
+                } else {
+                    let what =
+                        format!("{relation} would get the id {id}, which its {name} rejects");
+                    rejections.problems.push(Finding::new(what, hint).on(shard));
+                }
+            }
+        }
+        Ok(rejections)
+    }
 }
 
-async fn test_key(
-    shard: &Shard,
-    key: &Key,
-    ids: &[u64],
-    rejections: &mut Rejections,
-) -> Result<(), Error> {
-    let relation = &key.relation;
-    let query = sql::CONSTRAINTS
-        .replace("$2::", &format!("{}::", literal(&key.column)))
-        .replacen("$1::", &format!("{}::", literal(relation)), 1);
-    for rule in shard.read::<Rule>(&query).await? {
-        let Some(id) = first_rejected(shard, key, &rule, ids).await? else {
+fn tested_keys<'a>(shard: &Shard, sequences: &[PlannedSequence<'a>]) -> Vec<&'a Key> {
+    let mut keys: Vec<&Key> = Vec::new();
+    for PlannedSequence { group, decision } in sequences {
+        let Some(part) = group.part(shard) else {
             continue;
         };
-        let Rule { name, hint, .. } = rule;
-        if rule.is_advice {
-            let what = format!("{relation} would get the id {id}, which fits only its {name}");
-            rejections.warnings.push(Finding::new(what, hint).on(shard));
-        } else {
-            let what = format!("{relation} would get the id {id}, which its {name} rejects");
-            rejections.problems.push(Finding::new(what, hint).on(shard));
+        keys.extend(part.locals.iter().flat_map(|local| &local.keys));
+        if decision.is_native() {
+            keys.extend(&part.converted);
         }
     }
-    Ok(())
+    keys.retain(|key| !key.is_inherited && !key.is_free_sequence());
+    keys
+}
+
+/// Planning the query takes longer than running it for a key, so keys share one query. That query
+/// keeps a lock on each partition, so a partitioned table gets its own.
+async fn read_rules(shard: &Shard, keys: &[&Key]) -> Result<Vec<Rule>, Error> {
+    let (partitioned, plain): (Vec<&Key>, Vec<&Key>) =
+        keys.iter().partition(|key| key.is_partitioned);
+    let batches = partitioned.chunks(1).chain([plain.as_slice()]);
+    let mut rules = Vec::new();
+    for batch in batches.filter(|batch| !batch.is_empty()) {
+        let relations = sql::array(batch.iter().map(|key| key.relation_oid));
+        let columns = sql::array(batch.iter().map(|key| &key.column));
+        let query = sql::CONSTRAINTS
+            .replace("$1::", &format!("{relations}::"))
+            .replace("$2::", &format!("{columns}::"));
+        rules.extend(shard.read::<Rule>(&query).await?);
+    }
+    Ok(rules)
 }
 
 async fn first_rejected(

@@ -1,5 +1,6 @@
 //! Reads the keys, the records, the routines and the buffers of the shards. `sequences` reads their ids.
 
+mod buffers;
 mod columns;
 pub(crate) mod constraints;
 pub(crate) mod installation;

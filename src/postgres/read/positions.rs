@@ -1,8 +1,7 @@
-//! Reads the highest stored and leased ids of a shard, and the positions of its local sequences.
+//! Reads the highest stored ids of a shard, and the positions of its local sequences.
 
 use std::collections::BTreeSet;
 
-use highwater_common::sequence::SequenceName;
 use tokio_postgres::error::SqlState;
 
 use crate::postgres::decide::margin::Counter;
@@ -89,23 +88,7 @@ async fn highest_stored(shard: &Shard, key: &Key, filter: &str) -> Result<Vec<u6
     shard.read(&query).await.map_err(explain_denial)
 }
 
-/// Returns the highest id that a buffer has leased, or 0. The registers keep it after a restart, a
-/// discard and the deletion of the rows. A value above `max_value` is not an id.
-pub(crate) async fn held_id(
-    shard: &Shard,
-    name: &SequenceName,
-    max_value: u64,
-) -> Result<u64, Error> {
-    let query = sql::HELD_ID.replace("$1::", &format!("{}::", literal(name)));
-    let ids: Vec<u64> = shard.read(&query).await.map_err(explain_denial)?;
-    Ok(ids
-        .into_iter()
-        .filter(|id| *id <= max_value)
-        .max()
-        .unwrap_or(0))
-}
-
-fn explain_denial(error: Error) -> Error {
+pub(super) fn explain_denial(error: Error) -> Error {
     if !error.has_state(&[SqlState::INSUFFICIENT_PRIVILEGE]) {
         return error;
     }

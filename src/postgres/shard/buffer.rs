@@ -1,7 +1,7 @@
 //! Reads, configures and discards the buffers of a shard. clients/postgres/highwater.sql implements
 //! them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::sequence::SequenceName;
 use tokio_postgres::error::SqlState;
@@ -14,7 +14,7 @@ use crate::postgres::state::installation::Installation;
 use crate::postgres::state::record::Records;
 
 /// The number of buffers per transaction, which locks the registers of each.
-const BATCH: usize = 20;
+pub(crate) const BATCH: usize = 20;
 
 /// A key with at least this many ids is wide, so a large reserve costs it nothing.
 const WIDE_IDS: u64 = 1_000_000_000_000;
@@ -109,18 +109,23 @@ pub(crate) async fn read(
     Ok(buffers)
 }
 
-/// Returns the first and the last unused id of a buffer's current range, and of its spare range.
-pub(crate) async fn unused_ids(shard: &Shard, name: &str) -> Result<Vec<[u64; 2]>, Error> {
-    let name = literal(name);
-    let query = format!(
-        "SELECT NULL FROM highwater.lock_buffer({name});
-         SELECT json_build_array(last_id - (ids - 1) * increment, last_id)
-         FROM highwater.read_buffer({name}), LATERAL (
-             VALUES (latest_id + current_ids * increment, current_ids), (highest_id, spare_ids)
-         ) AS ranges (last_id, ids) WHERE is_own AND ids > 0"
-    );
-    let rows: Vec<Option<[u64; 2]>> = shard.read(&query).await?;
-    Ok(rows.into_iter().flatten().collect())
+/// Returns the names of those reserves for which `highwater.fill_reserve` would lease nothing. That
+/// function makes a review due, and then compares the unused ids with the same target.
+pub(crate) async fn full_reserves(
+    shard: &Shard,
+    names: &[&str],
+) -> Result<BTreeSet<String>, Error> {
+    let mut full = BTreeSet::new();
+    for batch in names.chunks(BATCH) {
+        let query = format!(
+            "SELECT to_json(name) FROM unnest({}) AS name, highwater.read_buffer(name) AS b
+             WHERE is_own AND reserve_ms IS NOT NULL AND current_ids + spare_ids >= highwater.with_headroom(
+                 highwater.target_ids(name, jsonb_populate_record(b, jsonb_build_object('is_due', true))))",
+            array(batch)
+        );
+        full.extend(shard.read::<String>(&query).await?);
+    }
+    Ok(full)
 }
 
 /// Returns whether a buffer accepts no range, because it has seen the cluster grant ids again.
