@@ -14,6 +14,7 @@ use crate::postgres::decide::peers::Peers;
 use crate::postgres::decide::recovery::MARGIN_HINT;
 use crate::postgres::decide::rules::{self, CONVERT_HINT, REPAIR, STAGING};
 use crate::postgres::error::{Error, Finding, Risk};
+use crate::postgres::plan::stored_code;
 use crate::postgres::read::constraints::Constraints;
 use crate::postgres::read::sequences::{self, has_code};
 use crate::postgres::shard::{Shard, each, parts_of};
@@ -84,6 +85,9 @@ impl<'a> Comparison<'a> {
         };
         for survey in surveys {
             comparison.compare_installation(survey);
+            comparison
+                .undecided
+                .extend(stored_code::unclear_names(survey, &wanted.selection));
             for key in &survey.keys {
                 comparison.account_for(survey, key, wanted);
             }
@@ -143,7 +147,9 @@ impl<'a> Comparison<'a> {
             differ("the foreign server highwater is missing");
         }
         for schema in &survey.installation.schemas_without_currval {
-            let what = format!("the function {schema}.currval(text) is missing or not executable");
+            let what = format!(
+                "the function {schema}.currval(text) is missing, outdated or not executable"
+            );
             let finding = Finding::new(what, CONVERT_HINT).caused_by("missing currval", schema);
             self.differences.push(finding.on(shard));
         }
@@ -280,6 +286,8 @@ impl<'a> Comparison<'a> {
         for sequence in &self.sequences {
             let rejected = sequence.rejected_native_ids(shards, &self.constraints);
             self.undecided.extend(rejected.await?);
+            self.undecided
+                .extend(stored_code::null_lookups(sequence, &wanted.selection));
         }
         Ok(())
     }

@@ -7,8 +7,9 @@ mod late_shards;
 pub(crate) mod other_changes;
 mod overlaps;
 pub(crate) mod preview;
+mod stored_code;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_client::Client;
@@ -17,7 +18,7 @@ use serde::Deserialize;
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::bands::{Bands, ConvertedKeys};
 use crate::postgres::decide::decision::{Change, PlannedSequence};
-use crate::postgres::decide::group::Scope;
+use crate::postgres::decide::group::{Local, Scope};
 use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::comparison::Comparison;
@@ -28,7 +29,6 @@ use crate::postgres::shard::link::{self, Listener};
 use crate::postgres::shard::{Shard, each};
 use crate::postgres::sql;
 use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::keys::LocalSequence;
 use crate::postgres::state::survey::Survey;
 
 /// The options of `convert`.
@@ -211,7 +211,7 @@ async fn inspect(
         let mut first_id = limits.first_id;
         let mut last_id = None;
         match decision.ranges() {
-            None => switched.extend(part.locals.iter().map(|it| it.sequence)),
+            None => switched.extend(&part.locals),
             Some(ranges) => {
                 let Some(&[first, last]) = ranges.expected.get(&shard.id) else {
                     continue;
@@ -287,14 +287,16 @@ fn offer_native(mut problem: Finding, surveys: &[Survey], options: &Options) -> 
 async fn sequence_uses(
     shard: &Shard,
     survey: &Survey,
-    switched: &[&LocalSequence],
+    switched: &[&Local<'_>],
 ) -> Result<Vec<Finding>, Error> {
-    #[derive(Deserialize)]
+    #[derive(PartialEq, Eq, PartialOrd, Ord, Deserialize)]
     struct Use {
-        sequence: String,
         object: String,
+        sequence: String,
     }
-    let own = switched.iter().map(|it| (&it.relation, it));
+    let own = switched
+        .iter()
+        .map(|it| (&it.sequence.relation, it.sequence));
     let own: BTreeMap<_, _> = own.collect();
     if own.is_empty() {
         return Ok(Vec::new());
@@ -308,6 +310,15 @@ async fn sequence_uses(
         );
         Some(Finding::new(what, hint).on(shard))
     };
-    let uses = shard.read(&query).await?;
+    let mut uses = BTreeSet::from_iter(shard.read::<Use>(&query).await?);
+    for Local { sequence, keys, .. } in switched {
+        let readers = keys
+            .iter()
+            .flat_map(|key| survey.currval_calls.readers_of(key));
+        uses.extend(readers.map(|object| Use {
+            object: object.clone(),
+            sequence: sequence.relation.clone(),
+        }));
+    }
     Ok(uses.into_iter().filter_map(finding).collect())
 }

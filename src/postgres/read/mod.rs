@@ -3,6 +3,7 @@
 mod buffers;
 mod columns;
 pub(crate) mod constraints;
+mod currval;
 pub(crate) mod installation;
 pub(crate) mod positions;
 pub(crate) mod sequences;
@@ -96,6 +97,7 @@ async fn survey_with(
         records,
         buffers: buffer::read(shard, modes, &installation).await?,
         installation,
+        currval_calls: currval::calls(shard).await?,
         is_original: is_original(shard).await?,
         ..Survey::default()
     };

@@ -7,9 +7,11 @@
 //!
 //! A caller finds a function only through its `search_path`, so each schema with such a key gets one,
 //! and so does `public`. A database that has its own `currval(text)` gets none, because a function in
-//! another schema could hide it.
+//! another schema could hide it. `read::currval` finds the stored code that these functions cannot protect.
 
 use std::collections::BTreeSet;
+
+use serde::Deserialize;
 
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::shard::{End, Shard, Transaction};
@@ -20,10 +22,11 @@ use crate::postgres::sql::{array, literal};
 const MARKER: &str = "Installed by highwater postgres convert.";
 
 /// The function's body. It needs nothing in the schema `highwater`, so it works in every copy. Unlike a
-/// cast of text, `regclassin` also accepts an object number, as an untyped argument may be.
+/// cast of text, `regclassin` also accepts an object number, as an untyped argument may be. The error must
+/// not have the code of "not yet defined in this session", which a wrapper may catch to return null.
 const BODY: &str = "BEGIN
     IF $1 IS NULL THEN
-        RAISE object_not_in_prerequisite_state USING
+        RAISE null_value_not_allowed USING
             MESSAGE = 'the argument of currval is null, as for a key with a Highwater buffer: use RETURNING or lastval()',
             HINT = 'See docs/reference/shards.md#code-that-names-a-sequence in Highwater''s manual.';
     END IF;
@@ -33,34 +36,73 @@ END";
 /// The number of functions that one transaction drops.
 const FUNCTIONS_PER_TRANSACTION: usize = 500;
 
+/// Returns the function's source as a string constant.
+fn source() -> String {
+    literal(format_args!("\n-- {MARKER}\n{BODY}"))
+}
+
 /// Returns a clause that defines `overloads`, the list of all functions `currval(text)`.
-fn with_overloads() -> String {
+pub(crate) fn with_overloads() -> String {
     format!(
         "WITH overloads AS MATERIALIZED (
-            SELECT p.oid, pronamespace, strpos(prosrc, '{MARKER}') > 0 AS is_installed
+            SELECT p.oid, pronamespace, proowner, prosrc, strpos(prosrc, '{MARKER}') > 0 AS is_installed
             FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace AND nspname !~ '^pg_'
             WHERE proname = 'currval' AND oidvectortypes(proargtypes) = 'text')"
     )
 }
 
-/// Returns the query for the schemas that lack a function which every role can call. Each row has the
-/// schema, the role that owns the routines, and whether that role may create the function.
+/// A schema whose function must be created or replaced.
+#[derive(Debug, Deserialize)]
+struct Missing {
+    schema: String,
+    /// The role that owns the routines.
+    role: String,
+    may_create: bool,
+    may_replace: bool,
+}
+
+impl Missing {
+    fn obstacle(&self) -> Option<Finding> {
+        let Self { schema, role, .. } = self;
+        if !self.may_create {
+            let what = format!("role {role} may not create the function {schema}.currval(text)");
+            let hint =
+                format!("as the schema's owner, run GRANT CREATE ON SCHEMA {schema} TO {role};");
+            return Some(Finding::new(what, hint));
+        }
+        if !self.may_replace {
+            let what = format!("the function {schema}.currval(text) belongs to another role");
+            let hint = format!(
+                "as a superuser, run ALTER FUNCTION {schema}.currval(text) OWNER TO {role};"
+            );
+            return Some(Finding::new(what, hint));
+        }
+        None
+    }
+}
+
+/// Returns the query for the schemas that lack this release's function, or in which some role cannot
+/// call it. A schema whose keys are gone keeps its function, which is replaced if the role may do so.
 fn missing_query(key_schemas: &BTreeSet<&str>) -> String {
     format!(
-        "{overloads} SELECT json_build_array(n.oid::regnamespace, proowner::regrole, may_create)
-         FROM pg_namespace n, pg_proc, has_schema_privilege(proowner, n.oid, 'CREATE') AS may_create
-         WHERE (proname, pronamespace) = ('take_from_buffer', to_regnamespace('highwater'))
-             AND (nspname = ANY ({schemas}) OR nspname = 'public' AND may_create)
-             AND n.oid NOT IN (
-                 SELECT pronamespace FROM overloads WHERE has_function_privilege('public', oid, 'EXECUTE'))
+        "{overloads} SELECT json_build_object('schema', n.oid::regnamespace, 'role', routine.proowner::regrole,
+             'may_create', may_create, 'may_replace', pg_has_role(found.proowner, 'USAGE') IS NOT FALSE)
+         FROM pg_namespace n LEFT JOIN overloads found ON found.pronamespace = n.oid,
+             pg_proc routine, has_schema_privilege(routine.proowner, n.oid, 'CREATE') AS may_create
+         WHERE (proname, routine.pronamespace) = ('take_from_buffer', to_regnamespace('highwater'))
+             AND CASE WHEN nspname = ANY ({schemas}) OR nspname = 'public' AND may_create
+                 THEN (found.prosrc = {source} AND has_function_privilege('public', found.oid, 'EXECUTE')) IS NOT TRUE
+                 ELSE found.prosrc <> {source} AND may_create AND pg_has_role(routine.proowner, found.proowner, 'USAGE') END
              AND NOT EXISTS (SELECT FROM overloads WHERE NOT is_installed)
          ORDER BY nspname",
         overloads = with_overloads(),
-        schemas = array(key_schemas)
+        schemas = array(key_schemas),
+        source = source()
     )
 }
 
-/// Returns the schemas that lack the function, given those of the keys with a buffer.
+/// Returns the schemas whose function `create` would create or replace, given those of the keys with
+/// a buffer.
 pub(crate) async fn missing(
     shard: &Shard,
     key_schemas: &BTreeSet<&str>,
@@ -68,11 +110,11 @@ pub(crate) async fn missing(
     if key_schemas.is_empty() {
         return Ok(Vec::new());
     }
-    let rows: Vec<(String, String, bool)> = shard.read(&missing_query(key_schemas)).await?;
-    Ok(rows.into_iter().map(|(schema, ..)| schema).collect())
+    let rows: Vec<Missing> = shard.read(&missing_query(key_schemas)).await?;
+    Ok(rows.into_iter().map(|it| it.schema).collect())
 }
 
-/// Creates the missing functions, given the schemas of the keys that have a buffer or will get one.
+/// Creates or replaces the functions, given the schemas of the keys that have a buffer or will get one.
 pub(crate) async fn create(
     transaction: Transaction<'_>,
     key_schemas: &BTreeSet<&str>,
@@ -80,23 +122,18 @@ pub(crate) async fn create(
     if key_schemas.is_empty() {
         return Ok(());
     }
-    let rows: Vec<(String, String, bool)> = transaction.read(&missing_query(key_schemas)).await?;
-    let denied = rows.iter().filter(|(.., may_create)| !may_create);
-    let denied = denied.map(|(schema, role, _)| {
-        let what = format!("role {role} may not create the function {schema}.currval(text)");
-        let hint = format!("as the schema's owner, run GRANT CREATE ON SCHEMA {schema} TO {role};");
-        Finding::new(what, hint).on(transaction.shard())
-    });
-    Error::unless_empty(denied.collect())?;
+    let rows: Vec<Missing> = transaction.read(&missing_query(key_schemas)).await?;
+    let obstacles = rows.iter().filter_map(Missing::obstacle);
+    Error::unless_empty(obstacles.map(|it| it.on(transaction.shard())).collect())?;
 
-    for (schema, ..) in &rows {
+    for Missing { schema, .. } in &rows {
         let function = format!("{schema}.currval(text)");
         transaction
             .execute(&format!(
                 "CREATE OR REPLACE FUNCTION {function} RETURNS bigint LANGUAGE plpgsql AS {};
                  GRANT EXECUTE ON FUNCTION {function} TO PUBLIC;
                  CALL highwater.match_owner({})",
-                literal(format_args!("\n-- {MARKER}\n{BODY}")),
+                source(),
                 literal(format_args!("FUNCTION {function}"))
             ))
             .await?;

@@ -9,7 +9,7 @@ pub(crate) struct Installation {
     pub(crate) damaged: Vec<String>,
     /// The sequences whose buffers have such a register.
     pub(crate) damaged_buffers: BTreeSet<String>,
-    /// The schemas in which `currval` would return null for a key with a buffer.
+    /// The schemas whose `currval(text)` `convert` must create or replace.
     pub(crate) schemas_without_currval: Vec<String>,
     /// The increment of each buffer.
     pub(crate) increments: BTreeMap<String, u64>,

@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::postgres::state::buffer::{Buffer, Mode};
+use crate::postgres::state::currval::CurrvalCalls;
 use crate::postgres::state::database::Database;
 use crate::postgres::state::installation::Installation;
 use crate::postgres::state::keys::{Binding, Key, LocalSequence, Source};
@@ -20,6 +21,7 @@ pub(crate) struct Survey {
     pub(crate) records: Records,
     pub(crate) installation: Installation,
     pub(crate) buffers: BTreeMap<String, Buffer>,
+    pub(crate) currval_calls: CurrvalCalls,
     /// Whether `convert` has run in this database, and not only in one that it is a copy of.
     pub(crate) is_original: bool,
     /// The shared sequence and the range of each native sequence, by its number.

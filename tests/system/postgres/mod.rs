@@ -112,6 +112,7 @@ postgres_tests! {
     #[ignore = "tests false alarms: run scripts/test-release"]
     harmless_events_stop_no_buffer: "test_stopped_buffers.HarmlessEvents",
     currval_fails_for_a_key_with_a_buffer: "test_currval.Lookups",
+    check_finds_stored_code_that_currval_makes_wrong: "test_currval.StoredCode",
     #[ignore = "tests an application: run scripts/test-release"]
     copies_and_frameworks_work_with_the_installed_currval: "test_currval.HarmlessEvents",
     new_keys_count_in_bands: "test_bands.Events",

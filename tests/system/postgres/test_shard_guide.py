@@ -166,7 +166,7 @@ class Recipes(Pages):
         self.assertEqual(self.shell(FIRST_CONVERT).screen.count("code that names the sequence will fail"), 1)
 
         parent = span(GUIDE, "currval(pg_get").replace("…", "'photos', 'id'")
-        self.assertRaises(errors.ObjectNotInPrerequisiteState, self.sql, f"SELECT {parent}")
+        self.assertRaises(errors.NullValueNotAllowed, self.sql, f"SELECT {parent}")
 
     def test_maximum_age_replaces_the_reserve_until_a_reserve_is_chosen(self):
         self.convert()

@@ -1,0 +1,65 @@
+//! Finds the calls of `currval` in a shard's stored code. clients/postgres/currval_calls.sql lists them.
+
+use serde::Deserialize;
+
+use crate::postgres::error::Error;
+use crate::postgres::shard::Shard;
+use crate::postgres::shard::currval::with_overloads;
+use crate::postgres::sql;
+use crate::postgres::state::currval::CurrvalCalls;
+
+/// The number of objects that one transaction reads. It locks the tables that they use.
+const OBJECTS_PER_TRANSACTION: usize = 20;
+
+/// A regular expression for an identifier that `parse_ident` accepts.
+const IDENTIFIER: &str =
+    r#"(?:"[^"']+"|(?:[A-Za-z_]|[^[:ascii:]])(?:[A-Za-z0-9_$]|[^[:ascii:]])*)"#;
+
+#[derive(Debug, Deserialize)]
+#[serde(tag = "call", rename_all = "snake_case")]
+enum Call {
+    Lookup {
+        object: String,
+        relation_oid: u32,
+        column: String,
+    },
+    UnclearName {
+        object: String,
+        name: String,
+    },
+}
+
+pub(super) async fn calls(shard: &Shard) -> Result<CurrvalCalls, Error> {
+    let overloads = with_overloads();
+    let code = sql::STORED_CODE;
+    let list = format!("{overloads} SELECT DISTINCT objid FROM ({code}) AS code");
+    let objects: Vec<u32> = shard.read(&list).await?;
+
+    let query = sql::CURRVAL_CALLS
+        .replace("{overloads}", &overloads)
+        .replace("{stored_code}", code)
+        .replace(
+            "{qualified_name}",
+            &format!(r"(?:{IDENTIFIER}\.)?{IDENTIFIER}"),
+        );
+    let mut calls = CurrvalCalls::default();
+    for batch in objects.chunks(OBJECTS_PER_TRANSACTION) {
+        let query = query.replace("$1::", &format!("{}::", sql::array(batch)));
+        for call in shard.read(&query).await? {
+            match call {
+                Call::Lookup {
+                    object,
+                    relation_oid,
+                    column,
+                } => {
+                    let objects = calls.lookups.entry((relation_oid, column)).or_default();
+                    objects.insert(object);
+                }
+                Call::UnclearName { object, name } => {
+                    calls.unclear_names.insert((object, name));
+                }
+            }
+        }
+    }
+    Ok(calls)
+}
