@@ -17,11 +17,13 @@ func TestMisplacedTokenOrPasswordIsNotShown(t *testing.T) {
 	digits := strings.Repeat("hunter2", 7)
 	token := "hwt_" + digits
 	urls := []string{"https://node.invalid"}
-	missing := fails(t, errorOf(New(Config{URLs: urls, TokenFile: "hwt_worker.token"})), ErrInvalid, fs.ErrNotExist)
-	equal(t, strings.Contains(missing.Error(), "hwt_worker.token"), true)
+	missing := fails(t, errorOf(New(Config{URLs: urls, TokenFile: "./worker.token"})), ErrInvalid, fs.ErrNotExist)
+	equal(t, strings.Contains(missing.Error(), "./worker.token"), true)
 
 	for _, config := range []Config{
 		{URLs: urls, TokenFile: token}, {URLs: urls, CAFile: token}, {URLs: []string{urls[0] + "?token=" + token}},
+		{URLs: urls, TokenFile: "./" + token}, {URLs: urls, TokenFile: digits},
+		{URLs: urls, TokenFile: "/" + digits}, {URLs: urls, TokenFile: "a/" + digits},
 		{URLs: []string{"http://app:" + digits, "a@node.invalid"}},
 	} {
 		for err := errorOf(New(config)); err != nil; err = errors.Unwrap(err) {

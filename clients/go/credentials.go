@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"sync"
@@ -90,12 +91,9 @@ func readToken(secret, path string) (string, *Error) {
 	case secret != "" && path != "":
 		return "", newError(ErrInvalid, "set either Token or TokenFile, not both")
 	case path != "":
-		if err := rejectTokenAsPath(path, "token file"); err != nil {
-			return "", err
-		}
 		content, info, err := readSmallFile(path)
 		if err != nil {
-			return "", newError(ErrInvalid, "cannot read the token file %s: %v", path, err).causedBy(err)
+			return "", unreadable("token file", path, err)
 		}
 		if !isPrivate(info) {
 			const hint = "run chmod 600 on it, make this process's user its owner, and rotate the token"
@@ -116,12 +114,9 @@ func readRoots(path string) (*x509.CertPool, *Error) {
 	if path == "" {
 		return nil, nil
 	}
-	if err := rejectTokenAsPath(path, "CA file"); err != nil {
-		return nil, err
-	}
 	content, _, err := readSmallFile(path)
 	if err != nil {
-		return nil, newError(ErrInvalid, "cannot read the CA file %s: %v", path, err).causedBy(err)
+		return nil, unreadable("CA file", path, err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(content) {
@@ -130,16 +125,19 @@ func readRoots(path string) (*x509.CertPool, *Error) {
 	return roots, nil
 }
 
-// rejectTokenAsPath fails if path is a token and names no file. The system's error would repeat it.
-func rejectTokenAsPath(path, kind string) *Error {
-	if !tokenPattern.MatchString(path) {
-		return nil
+// unreadable describes a failed read. The path may be the secret itself, unless the file or its
+// directory exists.
+func unreadable(kind, path string, err error) *Error {
+	exists := func(name string) bool { _, err := os.Stat(name); return err == nil }
+	shown := "<not shown: may be a secret instead of a path>"
+	if directory, _ := filepath.Split(path); exists(path) || strings.Trim(directory, "/") != "" && exists(directory) {
+		shown = tokenPattern.ReplaceAllString(path, "hwt_***")
 	}
-	if _, err := os.Stat(path); err == nil {
-		return nil
+	// The system's error repeats the path.
+	if pathError := (*fs.PathError)(nil); errors.As(err, &pathError) {
+		pathError.Path = shown
 	}
-	const hint = "save the token in a file with mode 600, and pass that file's path as the token file"
-	return newError(ErrInvalid, "expected the path of the %s, but got a token; %s", kind, hint)
+	return newError(ErrInvalid, "cannot read the %s %s: %v", kind, shown, err).causedBy(err)
 }
 
 func readSmallFile(path string) ([]byte, fs.FileInfo, error) {

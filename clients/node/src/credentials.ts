@@ -6,6 +6,7 @@
 import { X509Certificate } from "node:crypto";
 import { closeSync, existsSync, fstatSync, openSync, readFileSync, type Stats } from "node:fs";
 import { open, stat } from "node:fs/promises";
+import { parse } from "node:path";
 
 import { now } from "./clock.js";
 import type { Signal } from "./options.js";
@@ -108,6 +109,13 @@ export function redact(text: string): string {
   return text.replace(TOKEN, "hwt_***");
 }
 
+/** Returns a path for a message. The value may be the secret itself, unless the file or its directory exists. */
+function printablePath(path: string): string {
+  const { dir, root } = parse(path);
+  const isPath = existsSync(path) || (dir !== root && existsSync(dir));
+  return isPath ? redact(path) : "<not shown: may be a secret instead of a path>";
+}
+
 function versionOf({ ino, mtimeMs, size }: Stats): string {
   return `${ino} ${mtimeMs} ${size}`;
 }
@@ -118,17 +126,15 @@ function checkSize(status: Stats): Stats {
 }
 
 function readFirst(path: string, kind: string): Content {
-  // The system's error would repeat the token.
-  if (redact(path) !== path && !existsSync(path)) {
-    const hint = "save the token in a file with mode 600, and pass that file's path as the token file";
-    throw new TypeError(`expected the path of the ${kind}, but got a token: ${hint}`);
-  }
   let descriptor: number | undefined;
   try {
     descriptor = openSync(path, "r");
     const status = checkSize(fstatSync(descriptor));
     return { text: readFileSync(descriptor, "utf8"), status };
   } catch (cause) {
+    const shown = printablePath(path);
+    // The system's error repeats the path.
+    if (shown !== path) throw new Error(`cannot read the ${kind} ${shown}: ${(cause as NodeJS.ErrnoException).code}`);
     throw new Error(`cannot read the ${kind} ${path}: ${(cause as Error).message}`, { cause });
   } finally {
     if (descriptor !== undefined) closeSync(descriptor);

@@ -63,8 +63,10 @@ test("a misplaced token or password is not shown", () => {
   const token = `hwt_${digits}`;
   const hidesSecret = (error) => !inspect(error, { depth: null, showHidden: true }).includes(digits);
 
-  assert.throws(() => new Client(NODE, { tokenFile: "hwt_worker.token" }), /hwt_worker.token: ENOENT/);
-  assert.throws(() => new Client(NODE, { tokenFile: token }), hidesSecret);
+  assert.throws(() => new Client(NODE, { tokenFile: "./worker.token" }), /worker.token: ENOENT/);
+  for (const tokenFile of [token, `./${token}`, digits, `/${digits}`, `a/${digits}`]) {
+    assert.throws(() => new Client(NODE, { tokenFile }), hidesSecret);
+  }
   assert.throws(() => new Client(NODE, { caFile: token }), hidesSecret);
   for (const url of [`${NODE}?token=${token}`, `http://app:${digits}/a@node.invalid`, `app:${digits},a@node.invalid`]) {
     assert.throws(() => new Client(url), hidesSecret);

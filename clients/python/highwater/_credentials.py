@@ -14,6 +14,7 @@ from ._runtime import Scheduler, now, seconds_until
 _CA_CHECK_WAIT_MAX = 0.2
 # A generated token, or enough of it to guess the rest.
 _TOKEN = re.compile(r"hwt_[0-9A-Za-z]{32,}")
+_HIDDEN_PATH = "<not shown: may be a secret instead of a path>"
 
 
 def redact(text: str) -> str:
@@ -21,11 +22,15 @@ def redact(text: str) -> str:
     return _TOKEN.sub("hwt_***", text)
 
 
-def _reject_token_as_path(path: str | None, kind: str) -> None:
-    """Rejects a path that is a token and names no file. The system's error would repeat it."""
-    if path and _TOKEN.search(str(path)) and not os.path.exists(path):
-        fix = "save the token in a file with mode 600, and pass that file's path as the token file"
-        raise ValueError(f"expected the path of the {kind}, but got a token: {fix}")
+def _stat(path: str, setting: str) -> os.stat_result:
+    """Returns a file's status. The error has the path only if its directory exists, because it may be a secret."""
+    try:
+        return os.stat(path)
+    except OSError as error:
+        number, reason = error.errno, f"cannot read {setting}: {error.strerror}"
+    directory = os.path.dirname(path)
+    shown = redact(str(path)) if directory.strip("/") and os.path.isdir(directory) else _HIDDEN_PATH
+    raise OSError(number, reason, shown)  # outside the handler, so that it has no context
 
 
 class Token:
@@ -33,7 +38,6 @@ class Token:
 
     def __init__(self, value: str | None, file: str | None) -> None:
         self._file = file or (None if value else os.environ.get("HIGHWATER_TOKEN_FILE"))
-        _reject_token_as_path(self._file, "token file")
         self.value = _read_token(self._file) if self._file else value and _validate(value)
         self._reread = Job("highwater-token", self._read)
 
@@ -60,6 +64,7 @@ class Token:
 
 def _read_token(path: str) -> str:
     """Reads a token file that other users cannot access. A file that root owns may be readable by its group."""
+    _stat(path, "the token file")
     with open(path, encoding="ascii") as file:
         status = os.fstat(file.fileno())
         if os.name == "posix" and status.st_mode & (0o077 if status.st_uid else 0o037):
@@ -85,7 +90,6 @@ class TrustStore:
 
     def __init__(self, file: str | None) -> None:
         self._file = file or os.environ.get("HIGHWATER_CA_CERT")
-        _reject_token_as_path(self._file, "CA file")
         self._loaded: _LoadedContext | None = None
         self._check = Job("highwater-ca", self.load)
 
@@ -96,7 +100,7 @@ class TrustStore:
     def load(self) -> ssl.SSLContext:
         """Reads the file in the calling thread, unless it is unchanged."""
         loaded = self._loaded
-        status = os.stat(self._file) if self._file else None
+        status = _stat(self._file, "the CA file") if self._file else None
         version = (status.st_mtime_ns, status.st_ino) if status else (0, 0)
         if loaded is None or loaded.version != version:
             self._loaded = loaded = _LoadedContext(version, ssl.create_default_context(cafile=self._file))

@@ -57,16 +57,19 @@ final class Token {
         return GENERATED.matcher(text).replaceAll("hwt_***");
     }
 
-    /** Rejects a path that is a token and names no file. The system's error would repeat it. */
-    static void rejectAsPath(Path file, String kind) {
-        if (GENERATED.matcher(file.toString()).find() && !Files.exists(file)) {
-            throw new IllegalArgumentException("expected the path of the " + kind + ", but got a token: save the token"
-                    + " in a file with mode 600, and pass that file's path as the token file");
-        }
+    /** Describes a failed read. The path may be the secret itself, unless the file or its directory exists. */
+    static IOException unreadable(String what, Path file, Exception error) {
+        Path directory = file.getParent();
+        boolean isPath = Files.exists(file)
+                || directory != null && directory.getNameCount() > 0 && Files.isDirectory(directory);
+        String shown = isPath ? redact(file.toString()) : "<not shown: may be a secret instead of a path>";
+        // The system's error repeats the path.
+        Exception cause = shown.equals(file.toString()) ? error : null;
+        String reason = cause == null ? error.getClass().getName() : cause.toString();
+        return new IOException("cannot read " + what + " " + shown + ": " + reason, cause);
     }
 
     private static String read(Path file) {
-        rejectAsPath(file, "token file");
         try (var input = Files.newInputStream(file)) {
             if (file.getFileSystem().supportedFileAttributeViews().contains("unix")) {
                 Map<String, Object> status = Files.readAttributes(file, "unix:uid,mode");
@@ -79,7 +82,8 @@ final class Token {
             }
             return check(new String(input.readNBytes(FILE_BYTES_MAX), ISO_8859_1), file.toString());
         } catch (IOException error) {
-            throw new IllegalArgumentException("cannot read the token file " + file + ": " + error, error);
+            IOException described = unreadable("the token file", file, error);
+            throw new IllegalArgumentException(described.getMessage(), described.getCause());
         }
     }
 

@@ -31,9 +31,6 @@ final class Trust {
 
     /** At most one of the file and the context is set. Without either, the JVM's default context applies. */
     Trust(Path file, SSLContext context, Timing timing) {
-        if (file != null) {
-            Token.rejectAsPath(file, "CA file");
-        }
         this.file = file;
         this.refreshWait = timing.refreshWait();
         this.loaded = context == null ? null : new Loaded(null, context.getSocketFactory());
@@ -47,7 +44,7 @@ final class Trust {
         try {
             reload();
         } catch (IOException | GeneralSecurityException error) {
-            throw new IOException("cannot read PEM certificates from " + file + ": " + error, error);
+            throw Token.unreadable("PEM certificates from the CA file", file, error);
         }
     }
 

@@ -75,9 +75,11 @@ class InputTest extends Support {
         String digits = "hunter2".repeat(7);
         Path token = Path.of("hwt_" + digits);
         String url = "https://node.invalid";
-        assertMentions("hwt_worker.token", assertInvalid(builder(url).tokenFile(Path.of("hwt_worker.token"))::build));
+        assertMentions("worker.token", assertInvalid(builder(url).tokenFile(Path.of("./worker.token"))::build));
 
         for (var builder : List.of(builder(url).tokenFile(token), builder(url).caFile(token),
+                builder(url).tokenFile(Path.of("./" + token)), builder(url).tokenFile(Path.of(digits)),
+                builder(url).tokenFile(Path.of("/" + digits)), builder(url).tokenFile(Path.of("a/" + digits)),
                 builder(url + "?token=" + token), builder("http://app:" + digits + "/a@node.invalid"),
                 builder("http://app:" + digits + ",a@node.invalid"))) {
             for (Throwable error = assertInvalid(builder::build); error != null; error = error.getCause()) {
