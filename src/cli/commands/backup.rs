@@ -4,29 +4,25 @@
 //! The file appears under its final name only after it has been fsynced and verified. A backup for
 //! standard output is verified in memory first, so it needs no writable directory.
 
+mod old_file;
+
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 
 use highwater_client::Client;
-use highwater_common::clock::unix_ms;
 use highwater_server::offline::{Backup, BackupError, salvage};
 use serde::Serialize;
 
+use self::old_file::{OldFile, Verdict};
 use crate::cli::args::{Connect, block_on};
 use crate::cli::atomic_file::{Draft, IfExists, write_error};
-use crate::cli::diagnostic::{Diagnostic, one_line};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output, or_dash};
 
 /// Maximum size of a backup that is held in memory because it passes through a pipe. A backup of
 /// 1,000,000 sequences with the longest names is less than half as large.
 const PIPED_BYTES_MAX: usize = 1 << 30;
-
-const OTHER_CLUSTER_HINT: &str = "check that you are backing up the right cluster and that it has \
-    not lost its data; then choose another name, or move the file away";
-const LOST_MARK_HINT: &str = "keep the file, and choose another name; if the cluster was rolled \
-    back or restored, it repeats ids until you follow docs/guide/clients.md#fenced-refills";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -122,56 +118,28 @@ fn write_file(args: &Args, output: &Output) -> Result<(), CliError> {
         _ => Path::new("."),
     };
     let mut draft = Draft::create(directory, file, ".highwater-backup-")?;
+    let old_file = args.force.then(|| OldFile::read(file));
     args.source().fetch(&mut draft.temporary, failed, output)?;
     draft.sync()?;
     let backup = Backup::read(draft.temporary.reopen().map_err(failed)?, file)?;
     let bytes = draft.temporary.as_file().metadata().map_err(failed)?.len();
 
-    let if_exists = if args.force {
-        check_replaceable(file, &backup)?;
-        IfExists::Replace
-    } else {
-        IfExists::Fail
-    };
-    draft.rename(if_exists)?;
-    let summary = BackupSummary::new(file, &backup, bytes);
-    output.data(summary.text(&summary.file), &summary)
-}
-
-/// Fails if `file` may be the only record of another cluster, or of ids that `new` lacks.
-fn check_replaceable(file: &Path, new: &Backup) -> Result<(), CliError> {
-    if !file.is_file() {
-        return Ok(());
-    }
-    let kept = |why: String, hint: &str| {
-        let what = format!("{} was not replaced", file.display());
-        let diagnostic = Diagnostic::new(what).because(why).hint(hint);
-        Err(CliError::BackupKept { diagnostic })
-    };
-    let opened = File::open(file).map_err(|source| BackupError::unreadable(file, source));
-    let old = match opened.and_then(|opened| Backup::read(opened, file)) {
-        Ok(old) => old,
-        Err(error) if error.may_be_valid() => {
-            let why = format!("its cluster is unknown: {}", one_line(&error));
-            return kept(why, OTHER_CLUSTER_HINT);
+    let verdict = old_file.map(|old| old.compare(&backup)).transpose()?;
+    let summary = match verdict {
+        None => {
+            draft.rename(IfExists::Fail)?;
+            BackupSummary::new(file, &backup, bytes)
         }
-        // No restore can use the file.
-        Err(_) => return Ok(()),
+        Some(Verdict::Replace) => {
+            draft.rename(IfExists::Replace)?;
+            BackupSummary::new(file, &backup, bytes)
+        }
+        Some(Verdict::KeepLater { backup, bytes }) => {
+            output.note("another job has written a later backup to this file, so it was kept");
+            BackupSummary::new(file, &backup, bytes)
+        }
     };
-    // The marks alone cannot show this, because a staging clone may be ahead in every sequence.
-    if !new.continues(&old) {
-        let why = format!(
-            "it is a backup of cluster {}; cluster {} was not restored from that cluster, or was \
-             restored before that backup was taken",
-            old.cluster, new.cluster
-        );
-        return kept(why, OTHER_CLUSTER_HINT);
-    }
-    if let Some((name, mark)) = new.table.first_uncovered_mark(&old.table, unix_ms()) {
-        let why = format!("sequence {name} has the mark {mark} there, but not in the new backup");
-        return kept(why, LOST_MARK_HINT);
-    }
-    Ok(())
+    output.data(summary.text(&summary.file), &summary)
 }
 
 impl Args {

@@ -15,6 +15,7 @@ use crate::support::backup::{run_restore, take_backup};
 use crate::support::cli::highwater;
 use crate::support::cluster::{self, send, three_nodes};
 use crate::support::command::output_of;
+use crate::support::files::copy_tree;
 use crate::support::node::{
     Node, assert_fails_with, highwater_command, lease_photos, os_args, populated_data_dir,
     runtime_failure, serve_args, wait_until, wait_until_ready,
@@ -246,6 +247,11 @@ async fn metric_reports_time_of_last_complete_backup() {
 
 /// Starts a stub server that sends `answer` in response to one request, and returns its URL.
 fn start_one_shot_stub(answer: Vec<u8>) -> String {
+    start_stub_with(move || answer)
+}
+
+/// Starts a server that calls `answer` once it has received a request.
+fn start_stub_with(answer: impl FnOnce() -> Vec<u8> + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
@@ -256,7 +262,7 @@ fn start_one_shot_stub(answer: Vec<u8>) -> String {
             stream.read_exact(&mut byte).unwrap();
             head.extend(byte);
         }
-        stream.write_all(&answer).unwrap();
+        stream.write_all(&answer()).unwrap();
     });
     format!("http://{address}")
 }
@@ -303,6 +309,71 @@ async fn truncated_download_leaves_existing_file_untouched() {
         assert!(output.err.contains(line), "{}", output.err);
         assert_eq!(fs::read_to_string(&file).unwrap(), "mine");
         assert_eq!(names(&files), ["photos.backup"]);
+    }
+}
+
+/// Runs a node on `data_dir` for some leases and new sequences, and returns a backup.
+async fn backup_after(data_dir: &Path, leases: usize, created: &[&str]) -> Vec<u8> {
+    let node = Node::start(&data_dir.with_extension("log"), serve_args(data_dir));
+    let url = wait_until_ready(data_dir).await;
+    for _ in 0..leases {
+        lease_photos(std::slice::from_ref(&url)).await;
+    }
+    for name in created {
+        let sequence = format!("{url}/v1/sequences/{name}");
+        assert_eq!(send("PUT", &sequence, "", &[]).await.status, 201);
+    }
+    let files = tempfile::tempdir().unwrap();
+    take_backup(&url, &files.path().join("backup"));
+    assert!(node.terminate().await.success());
+    fs::read(files.path().join("backup")).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overlapping_jobs_keep_the_later_backup_and_report_only_a_real_rollback() {
+    let guard = tempfile::tempdir().unwrap();
+    let path = |name: &str| guard.path().join(name);
+    let first = backup_after(&path("data"), 1, &[]).await;
+    copy_tree(&path("data"), &path("copy"));
+    let second = backup_after(&path("data"), 1, &[]).await;
+    let third = backup_after(&path("data"), 1, &[]).await;
+    // This backup has more log entries than the second one, but a lower mark.
+    let rolled_back = backup_after(&path("copy"), 0, &["a", "b", "c", "d", "e", "f"]).await;
+    let foreign = backup_after(&path("other"), 1, &[]).await;
+
+    // Columns: the file at the start, the backup that another job writes during the download, the
+    // downloaded backup, the exit code, and the file at the end.
+    let cases = [
+        (Some(&first), &second, &third, 0, &third),
+        (Some(&first), &second, &second, 0, &second),
+        (Some(&first), &third, &second, 0, &third),
+        (None, &third, &second, 0, &third),
+        (Some(&second), &third, &first, 4, &third),
+        (Some(&first), &second, &rolled_back, 4, &second),
+        (None, &foreign, &second, 4, &foreign),
+    ];
+    for (case, (before, during, downloaded, exit, after)) in cases.into_iter().enumerate() {
+        let files = tempfile::tempdir().unwrap();
+        let file = files.path().join("latest.backup");
+        if let Some(before) = before {
+            fs::write(&file, before).unwrap();
+        }
+        let draft = path("draft");
+        fs::write(&draft, during).unwrap();
+        let length = downloaded.len();
+        let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n");
+        let answer = [head.as_bytes(), downloaded].concat();
+        let target = file.clone();
+        let url = start_stub_with(move || {
+            fs::rename(draft, target).unwrap();
+            answer
+        });
+
+        let output = highwater(&["backup", file.to_str().unwrap(), "--force", "--url", &url]);
+
+        assert_eq!(output.exit, exit, "case {case}: {}", output.err);
+        assert!(fs::read(&file).unwrap() == *after, "case {case}");
+        assert_eq!(names(files.path()), ["latest.backup"]);
     }
 }
 
