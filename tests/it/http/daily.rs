@@ -250,17 +250,21 @@ async fn purge_rejects_a_date_only_if_its_year_is_last() {
         "20-12-20",
         "18616",
         "1608422400",
+        "1801202500000",
     ];
     let year_last = [
         "12312020",
         "30062021",
-        "20122020",
+        "19122020",
         "3112-2020",
         "31122020_23",
         "311220202359",
         "122020",
         "522020",
         "3652020",
+        "311220",
+        "12-31-20",
+        "1220",
     ];
 
     for (case, date) in year_first.iter().chain(&year_last).enumerate() {
@@ -274,11 +278,42 @@ async fn purge_rejects_a_date_only_if_its_year_is_last() {
         let is_rejected = year_last.contains(date);
         let status = if is_rejected { 400 } else { 200 };
         assert_eq!(response.status, status, "{date}: {}", response.text);
-        assert_eq!(response.text.contains("has its year last"), is_rejected);
+        assert_eq!(response.text.contains("its year last"), is_rejected);
         // The lowest name of the range.
         let lowest = lease(&url, &format!("{prefix}0")).await;
         assert_eq!(lowest.status == 201, is_rejected, "{date}");
     }
+}
+
+#[tokio::test]
+async fn hint_about_the_year_helps_whether_it_is_first_or_last() {
+    let (_node, url, _directory) = start().await;
+    let run = |line: &str| highwater(&line.split(' ').chain(["--url", &url]).collect::<Vec<_>>());
+    let purge = |before: &str| {
+        let prefix = before.trim_end_matches(|last: char| last.is_ascii_digit());
+        run(&format!(
+            "sequence purge --prefix {prefix} --before {before} --yes"
+        ))
+    };
+    // 240625 is 25 June 2024 in the first series, and 24 June 2025 in the second.
+    for date in ["ymd:240531", "ymd:240625", "dmy:230625", "dmy:240625"] {
+        lease(&url, &format!("order:{date}")).await;
+    }
+
+    for before in ["order:ymd:240625", "order:dmy:240625"] {
+        let error = purge(before).err;
+        for advice in ["first day of that month", "retire their sequences"] {
+            assert!(error.contains(advice), "{error}");
+        }
+    }
+
+    let purged = purge("order:ymd:240601");
+    assert!(purged.out.contains("(order:ymd:240531)"), "{}", purged.err);
+    // The advice for the other order of the fields does no harm.
+    assert_eq!(purge("order:dmy:010625").exit, 2);
+    assert_eq!(run("sequence retire order:dmy:230625").exit, 0);
+    assert_eq!(lease(&url, "order:dmy:230625").await.status, 410);
+    assert_eq!(lease(&url, "order:dmy:010126").await.status, 201);
 }
 
 #[tokio::test]

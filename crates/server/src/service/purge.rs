@@ -6,7 +6,6 @@
 //! The checks run outside the state machine, so they can change without a feature level.
 
 use std::cmp::Ordering;
-use std::ops::Range;
 
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{PurgeBody, PurgedBody};
@@ -23,6 +22,10 @@ const LAST_ZONE_LAG: Duration = Duration::hours(12);
 /// The start of every year that the checks can compare with the clock. A prefix cannot be empty, so
 /// this is also the prefix of names that start with their date.
 const CENTURY: &str = "20";
+/// The formats of a date, with one letter per digit. `c` is the century, `j` the day of the year,
+/// and `e` the number of hours since 1970.
+const YEAR_FIRST: &str = "yymm yymmdd yymmddhh ccyy ccyymm ccyyww ccyyjjj ccyymmdd eeeeee";
+const YEAR_LAST: &str = "mmyy ddmmyy mmddyy mmccyy wwccyy jjjccyy ddmmccyy mmddccyy";
 
 /// The reason why a range may include names that are still needed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,7 +35,7 @@ pub(crate) enum UnsafePurge {
         prefix: SequenceName,
         before: SequenceName,
     },
-    #[error("the date of {before} has its year last, so the range would include future dates")]
+    #[error("{before} seems to have its year last, so the range may include future dates")]
     YearLast { before: SequenceName },
     #[error("sequence {name} is in the range, but does not have the format of {before}")]
     OtherFormat {
@@ -55,8 +58,8 @@ impl UnsafePurge {
                  start with the date; write the date like 20260101 or 2026-01-01"
             }
             Self::YearLast { .. } => {
-                "names can be purged only if their date starts with the year; retire these \
-                 sequences instead"
+                "if the year comes first, use the first day of that month instead; if it comes \
+                 last, the names cannot be purged, so retire their sequences"
             }
             Self::OtherFormat { .. } => {
                 "write the date as the names do; if that sequence is no longer needed, retire it \
@@ -131,7 +134,7 @@ fn preview(
     request: &PurgeBody,
     now: OffsetDateTime,
 ) -> Result<(Command, PurgedBody), ServiceError> {
-    let names = range(request, now.year())?;
+    let names = range(request, now.date())?;
     let contents = check_formats(table, &names)?;
     check_later_name_remains(table, request, contents.last, now)?;
     check_not_future(request, now)?;
@@ -229,10 +232,7 @@ fn check_day_has_ended(
 }
 
 /// Returns the names below `before` in which a digit follows the prefix.
-fn range(
-    PurgeBody { prefix, before }: &PurgeBody,
-    this_year: i32,
-) -> Result<NameRange, UnsafePurge> {
+fn range(PurgeBody { prefix, before }: &PurgeBody, today: Date) -> Result<NameRange, UnsafePurge> {
     let not_dated = || UnsafePurge::NotDated {
         prefix: prefix.clone(),
         before: before.clone(),
@@ -250,7 +250,7 @@ fn range(
         return Err(not_dated());
     }
     // Such names do not sort by their dates: 01012027 is below 31122025.
-    if has_year_last(date, this_year) {
+    if is_nearest_with_year_last(date, today) {
         let before = before.clone();
         return Err(UnsafePurge::YearLast { before });
     }
@@ -283,37 +283,34 @@ fn is_date(text: &str) -> bool {
     })
 }
 
-/// Returns whether a year of this century follows a day and a month in either order, or the number
-/// of a month, week or day. A year with 2 digits looks the same as a day.
-fn has_year_last(date: &str, this_year: i32) -> bool {
-    let digits: String = date.chars().filter(char::is_ascii_digit).collect();
-    let is_between_1_and = |limit: u16, place: Range<usize>| {
-        let number = digits.get(place).and_then(|text| text.parse().ok());
-        number.is_some_and(|number| (1..=limit).contains(&number))
-    };
-    let has_year_at = |start: usize| digits.get(start..start + 2) == Some(CENTURY);
-    match digits.len() {
-        // These can also start with their year, as 202012 and 2012001 do.
-        6 | 7 if digits.starts_with(CENTURY) => false,
-        6 => is_between_1_and(53, 0..2) && has_year_at(2),
-        7 => is_between_1_and(366, 0..3) && has_year_at(3),
-        8.. if is_recent_hour(&digits, this_year) => false,
-        // A time may follow. In a date that starts with its year, no month is 20.
-        8 | 10 | 12 | 14 => {
-            let is_day_first = is_between_1_and(31, 0..2) && is_between_1_and(12, 2..4);
-            let is_month_first = is_between_1_and(12, 0..2) && is_between_1_and(31, 2..4);
-            (is_day_first || is_month_first) && has_year_at(4)
-        }
-        _ => false,
-    }
+/// Returns whether the reading of `date` that is nearest to today has its year last.
+fn is_nearest_with_year_last(date: &str, today: Date) -> bool {
+    let digits = date.replace(['-', '.', '_'], "");
+    // A day from after tomorrow until next year loses to every earlier one, but may be a mistake.
+    let rank = |day: Date| (day.previous_day() <= Some(today)).then_some(day);
+    let is_plausible = |day: &Date| day.year() <= today.year() + 1;
+    let read = |format| read_date(&digits, format).filter(is_plausible).map(rank);
+    YEAR_LAST.split(' ').map(read).max() > YEAR_FIRST.split(' ').map(read).max()
 }
 
-/// Returns whether the digits start with an hour of this year or the last in the format YYMMDDHH. On
-/// the 20th of a month, they also look like a day before 2024 whose year comes last.
-fn is_recent_hour(digits: &str, this_year: i32) -> bool {
-    let number = |place: Range<usize>| digits.get(place)?.parse::<i32>().ok();
-    let is_recent = number(0..2).is_some_and(|year| (0..=1).contains(&(this_year % 100 - year)));
-    is_recent && number(6..8).is_some_and(|hour| hour < 24)
+/// Returns the first day of the date, if the digits are valid in this format. A time may follow.
+fn read_date(digits: &str, format: &str) -> Option<Date> {
+    let place = |letter: char| Some(format.find(letter)?..=format.rfind(letter)?);
+    let field = |letter| digits.get(place(letter)?)?.parse::<i32>().ok();
+    let has_time = format.len() == 8 && matches!(digits.len(), 10 | 12 | 14);
+    let fits = digits.len() == format.len() || has_time;
+    if !fits || field('c').unwrap_or(20) != 20 || field('h').unwrap_or(0) > 23 {
+        return None;
+    }
+    if let Some(hours) = field('e') {
+        return Some((OffsetDateTime::UNIX_EPOCH + Duration::hours(hours.into())).date());
+    }
+    let year = 2000 + field('y')?;
+    if let Some(day) = field('j').or_else(|| Some(7 * field('w')? - 6)) {
+        return Date::from_ordinal_date(year, day.try_into().ok()?).ok();
+    }
+    let number = |letter| u8::try_from(field(letter).unwrap_or(1)).ok();
+    Date::from_calendar_date(year, number('m')?.try_into().ok()?, number('d')?).ok()
 }
 
 /// Compares the date in `name` with a day, as [`compare_date`] does. The date is in the same place
@@ -402,6 +399,82 @@ mod tests {
             (0, ["20819", "20818", "20820"]),
         ] {
             assert_eq!(preview_at(hour, names), Ok(2), "{names:?}");
+        }
+    }
+
+    /// Writes a time in a format with `strftime`'s fields, or as a count of a unit since 1970.
+    fn write_date(format: &str, time: OffsetDateTime) -> String {
+        if let Ok(seconds) = format.parse::<i64>() {
+            return (time.unix_timestamp() / seconds).to_string();
+        }
+        let (week_year, week, _) = time.to_iso_week_date();
+        let fields = format.chars().map(|letter| match letter {
+            'Y' => time.year().to_string(),
+            'y' => format!("{:02}", time.year() % 100),
+            'G' => week_year.to_string(),
+            'V' => format!("{week:02}"),
+            'm' => format!("{:02}", u8::from(time.month())),
+            'd' => format!("{:02}", time.day()),
+            'j' => format!("{:03}", time.ordinal()),
+            'H' => format!("{:02}", time.hour()),
+            other => other.to_string(),
+        });
+        fields.collect()
+    }
+
+    /// Returns the time of each run of a daily job, for 10 years and at varying hours.
+    fn daily_runs() -> impl Iterator<Item = OffsetDateTime> {
+        let first = Date::from_ordinal_date(2027, 1).unwrap().midnight();
+        (0..3_650).map(move |day| first.assume_utc() + Duration::hours(24 * day + 3 + day % 21))
+    }
+
+    fn is_rejected(format: &str, before: OffsetDateTime, now: OffsetDateTime) -> bool {
+        is_nearest_with_year_last(&write_date(format, before), now.date())
+    }
+
+    /// Counts the rejected runs of a daily job that keeps this number of days.
+    fn rejections(format: &str, kept_days: i64) -> usize {
+        let runs = daily_runs();
+        runs.filter(|now| is_rejected(format, *now - Duration::days(kept_days), *now))
+            .count()
+    }
+
+    #[test]
+    fn daily_job_that_keeps_up_to_30_days_is_rejected_only_if_its_year_is_last() {
+        let sortable = "Ymd Y-m-d YmdH ymd ymdH Ym ym Y GV Yj 86400 3600 60";
+        let year_last = "mdy dmY mdY dmY_H mY my VG jY";
+        for kept_days in [2, 30] {
+            for format in sortable.split(' ') {
+                assert_eq!(rejections(format, kept_days), 0, "{format} {kept_days}");
+            }
+            for format in year_last.split(' ') {
+                assert_eq!(rejections(format, kept_days), 3_650, "{format} {kept_days}");
+            }
+            // A date such as 270127 is equally near in both readings.
+            assert!(rejections("dmy", kept_days) >= 3_650 - 54, "{kept_days}");
+        }
+    }
+
+    #[test]
+    fn first_day_of_a_month_is_rejected_only_if_its_year_is_last() {
+        for now in daily_runs() {
+            for kept_days in [2, 365, 1_100] {
+                let before = (now - Duration::days(kept_days)).replace_day(1).unwrap();
+
+                for format in ["ymd", "ymdH", "Ymd"] {
+                    assert!(!is_rejected(format, before, now), "{format} {before}");
+                }
+                for format in ["dmy", "mdy", "dmY", "mdY"] {
+                    assert!(is_rejected(format, before, now), "{format} {before}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn future_date_whose_year_can_only_be_last_is_rejected() {
+        for now in daily_runs() {
+            assert!(is_rejected("mdY", now + Duration::days(30), now), "{now}");
         }
     }
 
