@@ -2,10 +2,11 @@
 
 use std::future::Future;
 use std::num::{NonZeroU32, ParseIntError};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuery};
+use highwater_common::secrets::TokenSecret;
 use highwater_common::sequence::{RangeCount, RangeError, SequenceName};
 use highwater_common::shell::quote;
 use highwater_common::wire::ProblemCode;
@@ -115,6 +116,11 @@ impl Connect {
         Ok(self.pin().apply(self.builder().reserve(reserve))?.build()?)
     }
 
+    /// Works like [`Connect::client`], but the client presents `token` instead of `--token-file`.
+    pub(super) fn client_with_token(&self, token: TokenSecret) -> Result<Client, CliError> {
+        Ok(self.pin().apply(self.builder().token(token))?.build()?)
+    }
+
     /// Returns a client for reading the cluster's status, which the caller compares with the pin.
     pub(super) fn unpinned_client(&self) -> Result<Client, CliError> {
         Ok(self.builder().build()?)
@@ -133,10 +139,6 @@ impl Connect {
         let pin = self.pin().cluster_id.as_deref();
         let pin = pin.map(|id| format!(" --cluster-id {}", quote(id)));
         format!(" --url {urls}{trust}{}", pin.unwrap_or_default())
-    }
-
-    pub(super) fn token_file(&self) -> Option<&Path> {
-        self.nodes.trust.token_file.as_deref()
     }
 
     /// Returns whether the nodes' URLs use TLS.

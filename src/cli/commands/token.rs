@@ -2,6 +2,7 @@
 //! sent to the cluster.
 
 mod new_secret;
+mod old_secret;
 
 use std::io::ErrorKind;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -14,9 +15,11 @@ use highwater_common::clock::unix_ms;
 use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
 use highwater_common::sequence::{Scope, Scopes, TokenLimits, TokenName};
 use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
+use highwater_server::table::TokenHash;
 use serde_json::json;
 
 use self::new_secret::NewSecret;
+use self::old_secret::OldSecret;
 use crate::cli::args::{Connect, block_on, parse_duration};
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::{CliError, Exit};
@@ -277,15 +280,15 @@ fn rotate(args: &RotateArgs, output: &Output) -> Result<(), CliError> {
         overlap_seconds: Some(args.overlap.as_secs()),
     };
     let client = args.connect.client()?;
-    let new_secret = NewSecret::generate(&args.secret, &args.connect)?;
-    let token_file = new_secret.replaced_token_file();
-    if !args.force || token_file.is_some() {
+    let mut new_secret = NewSecret::generate(&args.secret, &args.connect)?;
+    let old_secret = OldSecret::read(args)?;
+    if !args.force || old_secret.is_some() {
         let token = block_on(client.tokens().get(&args.name))??;
         if !args.force {
             reject_overlap(&token)?;
         }
-        if let Some(file) = token_file {
-            new_secret.reject_other_token(&client, &token, file)?;
+        if let Some(old_secret) = old_secret {
+            new_secret.check_replaceable(old_secret, &client, &token)?;
         }
     }
     new_secret.issue(&client, &args.name, request, output)
@@ -321,6 +324,10 @@ fn warn_unconfirmed(unconfirmed: &[u64], output: &Output) {
             "node {node} has not confirmed the change: until it reconnects, it may accept the old secret for reads of its local state"
         ));
     }
+}
+
+fn hash(secret: &TokenSecret) -> String {
+    blake3::Hash::from_bytes(TokenHash::of(secret.reveal()).0).to_string()
 }
 
 /// Returns the current time in Unix seconds.

@@ -3,10 +3,12 @@
 use std::fs;
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use highwater_common::secrets::TokenSecret;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -148,9 +150,8 @@ async fn unknown_creation_prints_its_secret() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rotation_keeps_its_secret_if_the_destination_cannot_be_replaced() {
     let fixture = Fixture::start().await;
-    fs::create_dir(fixture.path("directory")).unwrap();
 
-    let output = fixture.run("token rotate web --out DIR/directory");
+    let output = fixture.run("token rotate web --out DIR/no-directory/");
 
     assert_eq!(output.exit, 2, "{}", output.err);
     assert!(output.err.contains("web was rotated"), "{}", output.err);
@@ -206,39 +207,97 @@ async fn unknown_creation_reports_that_its_output_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rotation_replaces_the_token_file_only_for_the_token_in_it() {
+async fn rotation_replaces_a_file_only_if_nothing_of_value_is_lost() {
     let fixture = Fixture::start().await;
-    let created = fixture.run("token create ops --scope admin --out DIR/ops.token");
-    assert_eq!(created.exit, 0, "{}", created.err);
-    fs::copy(fixture.path("admin.token"), fixture.path("copy.token")).unwrap();
-    std::os::unix::fs::symlink("admin.token", fixture.path("link.token")).unwrap();
-
-    // Columns: the rotated token and further options, --token-file, --out and the exit code.
-    for (name, token_file, out, expected) in [
-        ("web", "admin.token", "web.token", 0),
-        ("web", "admin.token", "copy.token", 0),
-        ("ops", "admin.token", "ops.token", 0),
-        ("ops", "ops.token", "ops.token", 0),
-        ("ops --force", "ops.token", "./ops.token", 0),
-        ("web", "admin.token", "admin.token", 2),
-        ("web --force", "link.token", "./admin.token", 2),
-        ("web", "ops.token", "ops.token", 2),
-        ("ops", "admin.token", "admin.token", 2),
+    for command in [
+        "token create ops --scope admin --out DIR/ops.token",
+        "token create job --scope lease:p --out DIR/job.token",
+        "token create gone --scope read --out DIR/revoked.token",
+        "token revoke gone",
     ] {
-        let read = || fs::read(fixture.path(out)).unwrap();
+        assert_eq!(fixture.run(command).exit, 0, "{command}");
+    }
+    let path = |name| fixture.path(name);
+    for (original, copy) in [
+        ("admin.token", "copy.token"),
+        ("web.token", "leaked.token"),
+        ("web.token", "previous.token"),
+    ] {
+        fs::copy(path(original), path(copy)).unwrap();
+    }
+    fs::set_permissions(path("leaked.token"), fs::Permissions::from_mode(0o644)).unwrap();
+    symlink("admin.token", path("link.token")).unwrap();
+    fs::write(path("empty"), "").unwrap();
+    fs::write(path("unknown.token"), TokenSecret::generate().reveal()).unwrap();
+    fs::write(path("ca.key"), "-----BEGIN PRIVATE KEY-----").unwrap();
+    fs::create_dir(path("directory")).unwrap();
+
+    // Columns: the rotated token and its overlap, --token-file, --out and the exit code.
+    for (rotation, token_file, out, expected) in [
+        ("web --overlap 1d", "admin.token", "leaked.token", 0),
+        (
+            "web --overlap 0s --force",
+            "admin.token",
+            "previous.token",
+            0,
+        ),
+        ("web --overlap 0s", "admin.token", "web.token", 0),
+        ("web --overlap 0s", "admin.token", "web.token", 0),
+        ("web --overlap 0s", "admin.token", "missing", 0),
+        ("web --overlap 0s", "admin.token", "empty", 0),
+        ("web --overlap 0s", "admin.token", "revoked.token", 0),
+        ("web --overlap 0s", "admin.token", "unknown.token", 0),
+        ("ops --overlap 0s", "admin.token", "ops.token", 0),
+        ("ops --overlap 0s", "ops.token", "ops.token", 0),
+        ("ops --overlap 0s --force", "ops.token", "./ops.token", 0),
+        ("web --overlap 0s", "admin.token", "admin.token", 2),
+        ("web --overlap 0s --force", "link.token", "./admin.token", 2),
+        ("web --overlap 0s", "ops.token", "ops.token", 2),
+        ("ops --overlap 0s", "admin.token", "admin.token", 2),
+        ("web --overlap 0s", "admin.token", "copy.token", 2),
+        ("web --overlap 0s", "admin.token", "job.token", 2),
+        ("ops --overlap 0s --force", "admin.token", "job.token", 2),
+        ("web --overlap 0s", "admin.token", "ca.key", 2),
+        ("web --overlap 0s", "admin.token", "directory", 2),
+        ("web --overlap 1d", "admin.token", "web.token", 0),
+        ("web --overlap 1d --force", "admin.token", "admin.token", 2),
+    ] {
+        let read = || fs::read(path(out)).ok();
         let before = read();
-        let command =
-            format!("token rotate {name} --overlap 0s --token-file {token_file} --out {out}");
+        let command = format!("token rotate {rotation} --token-file {token_file} --out {out}");
 
         let (exit, error) = fixture.run_into(Stdio::null(), &fixture.url, &command);
 
         assert_eq!(exit, Some(expected), "{command}: {error}");
         assert_eq!(read() == before, expected == 2, "{command}");
-        assert!(fixture.is_in_force(&fixture.path(out)), "{command}");
+        assert_eq!(error.contains("was not rotated"), expected == 2, "{error}");
+        assert!(
+            expected == 2 || fixture.is_in_force(&path(out)),
+            "{command}"
+        );
     }
-    for unchanged in ["copy.token", "ops.token"] {
-        assert!(fixture.is_in_force(&fixture.path(unchanged)), "{unchanged}");
+    for unchanged in ["copy.token", "ops.token", "job.token", "web.token"] {
+        assert!(fixture.is_in_force(&path(unchanged)), "{unchanged}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forced_rotation_during_an_overlap_keeps_a_file_whose_secret_stays_valid() {
+    let fixture = Fixture::start().await;
+    for command in [
+        "token create job --scope lease:p --out DIR/job.token",
+        "token rotate web --overlap 1d --out DIR/web.token",
+    ] {
+        assert_eq!(fixture.run(command).exit, 0, "{command}");
+    }
+    let before = fs::read(fixture.path("job.token")).unwrap();
+
+    let output = fixture.run("token rotate web --force --out DIR/job.token");
+
+    assert_eq!(output.exit, 2, "{}", output.err);
+    assert!(output.err.contains("web was rotated"), "{}", output.err);
+    assert_eq!(fs::read(fixture.path("job.token")).unwrap(), before);
+    assert!(fixture.is_in_force(kept_file(&output.err)));
 }
 
 #[test]

@@ -1,21 +1,20 @@
 //! Registers a new secret with the cluster and delivers it. The cluster stores only the hash, so
 //! every failure after the registration reports the change and the place of the secret.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use highwater_client::{BuildError, Client};
-use highwater_common::secrets::{StagedSecret, TokenSecret, read_token};
+use highwater_common::secrets::{StagedSecret, TokenSecret};
 use highwater_common::sequence::TokenName;
 use highwater_common::shell::quote;
-use highwater_common::wire::{ProblemCode, ProblemOutcome, PutTokenBody, TokenBody};
-use highwater_server::table::TokenHash;
+use highwater_common::wire::{ProblemOutcome, PutTokenBody, TokenBody};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{SecretArgs, UNKNOWN_OUTCOME_RUNBOOK, warn_unconfirmed};
+use super::old_secret::{OldSecret, Replaceable};
+use super::{SecretArgs, UNKNOWN_OUTCOME_RUNBOOK, hash, warn_unconfirmed};
 use crate::cli::args::{Connect, block_on};
 use crate::cli::diagnostic::{Diagnostic, one_line};
 use crate::cli::error::CliError;
@@ -38,6 +37,8 @@ pub(super) struct NewSecret<'a> {
     expires_in: Option<Duration>,
     /// The temporary file and its destination, unless the secret goes to standard output.
     file: Option<(StagedSecret, &'a Path)>,
+    /// The secret in the destination, if the file may be replaced only once that secret is revoked.
+    awaited_revocation: Option<OldSecret<'a>>,
     connect: &'a Connect,
     /// The start of the command's timeout, which covers all its requests.
     began: Instant,
@@ -53,60 +54,23 @@ impl<'a> NewSecret<'a> {
             file: file.map_err(BuildError::Token)?,
             secret,
             expires_in: args.expires_in,
+            awaited_revocation: None,
             connect,
             began: Instant::now(),
         })
     }
 
-    /// Returns the destination, if it is the file with which this command authenticates.
-    pub(super) fn replaced_token_file(&self) -> Option<&'a Path> {
-        let identity = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
-        let (_, out) = self.file.as_ref()?;
-        (identity(out)? == identity(self.connect.token_file()?)?).then_some(*out)
-    }
-
-    /// Fails unless `file`, with which this command authenticates, holds the current secret of
-    /// `token`. Any other secret in that file may be the only copy of an admin token.
-    pub(super) fn reject_other_token(
-        &self,
+    /// Fails if `old`, the secret in the destination, is a valid secret of another token.
+    pub(super) fn check_replaceable(
+        &mut self,
+        old: OldSecret<'a>,
         client: &Client,
         token: &TokenBody,
-        file: &Path,
     ) -> Result<(), CliError> {
-        let name = &token.name;
-        let path = file.display();
-        let rejection = |why: &str| CliError::Input {
-            code: "usage",
-            diagnostic: Diagnostic::new(format_args!("{name} was not rotated"))
-                .because(format_args!("--out would replace {path}, {why}"))
-                .hint("choose another file for --out"),
-        };
-        let other = format!("the --token-file, which does not hold the current secret of {name}");
-        // Only an admin token can have read `token`.
-        if !token.scopes.administer() {
-            return Err(rejection(&other));
+        if old.check(client, token, self.began)? == Replaceable::OnceRevoked {
+            self.awaited_revocation = Some(old);
         }
-        // No response has a token's hash. But a repeated creation changes nothing, and succeeds
-        // only with the hash of the current secret.
-        let creation = PutTokenBody {
-            hash: hash(&read_token(file).map_err(BuildError::Token)?),
-            scopes: Some(token.scopes.clone()),
-            limits: Some(token.limits),
-            expires_in_seconds: None,
-            overlap_seconds: None,
-        };
-        let Err(error) = block_on(client.tokens().put_since(self.began, name, &creation))? else {
-            return Ok(());
-        };
-        if error.problem().and_then(ProblemCode::of) == Some(ProblemCode::TokenExists) {
-            return Err(rejection(&other));
-        }
-        // The exit code of an unknown outcome would mean that the new secret may be in force.
-        if error.outcome() == ProblemOutcome::Unknown {
-            let why = format!("and the cluster has not confirmed that it belongs to {name}");
-            return Err(rejection(&why));
-        }
-        Err(error.into())
+        Ok(())
     }
 
     /// Registers the secret's hash with the cluster, and prints the secret or installs its file.
@@ -154,10 +118,15 @@ impl<'a> NewSecret<'a> {
             ));
             return Ok(());
         };
-        staged.replace().map_err(|error| {
-            let what = Diagnostic::new(format_args!("{change}, but its file was not updated"));
-            after_change(what, BuildError::Token(error).into())
-        })?;
+        let not_updated = Diagnostic::new(format_args!("{change}, but its file was not updated"));
+        if let Some(old) = &self.awaited_revocation
+            && let Err(cause) = old.check_revoked()
+        {
+            let kept = format!("the new secret is in {}", staged.keep().display());
+            return Err(after_change(not_updated.hint(kept), cause));
+        }
+        let replaced = staged.replace().map_err(BuildError::Token);
+        replaced.map_err(|error| after_change(not_updated, error.into()))?;
         let path = path.display();
         let text = format_args!("{name} ({scopes}) written to {path}");
         let printed = output.data(text, &IssuedToken { token: None, body });
@@ -206,8 +175,4 @@ fn after_change(change: Diagnostic, cause: CliError) -> CliError {
         diagnostic: change.because(one_line(&cause)),
         cause: Box::new(cause),
     }
-}
-
-fn hash(secret: &TokenSecret) -> String {
-    blake3::Hash::from_bytes(TokenHash::of(secret.reveal()).0).to_string()
 }
