@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
 use highwater_client::{BuildError, ClientError, TrustError};
+use highwater_common::secrets::SecretError;
 use highwater_common::sequence::SequenceName;
 use highwater_history::CheckError;
 
@@ -182,6 +183,8 @@ impl CliError {
                 Diagnostic::new(format_args!("{name} is not a valid history"))
                     .because(one_line(source))
             }
+            Self::Nodes(BuildError::Token(SecretError::Unreadable { .. })) => with_source(self)
+                .hint("set --token-file or HIGHWATER_TOKEN_FILE to the path of the token's file"),
             Self::Nodes(BuildError::Authorities(error)) => {
                 let diagnostic = match error {
                     TrustError::Unreadable { .. } => with_source(self),

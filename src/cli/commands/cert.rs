@@ -231,7 +231,7 @@ fn ca_params(key: &KeyPair) -> CertificateParams {
 fn node(args: &NodeArgs) -> Result<PemPair, CliError> {
     let authority = args.place.files(CA);
     let invalid_ca = |error: SecurityError| CliError::Server(ServerError::Security(error));
-    let files = authority.read().map_err(invalid_ca)?;
+    let files = authority.read(["--dir"; 2]).map_err(invalid_ca)?;
     let ca_expiry = authority.parse(&files).map_err(invalid_ca)?.expires;
     let [certificate, key] = files;
     let no_key = || SecurityError::NoKey {

@@ -6,9 +6,7 @@ use std::num::{IntErrorKind, ParseIntError};
 use std::path::Path;
 
 use clap::{Arg, ArgMatches, Command, ValueHint};
-use highwater_common::secrets::{SECRET_AS_PATH, contains_token};
 use highwater_server::config::url_advice;
-use highwater_server::security::SECRET_BYTES_MIN;
 
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::CliError;
@@ -83,22 +81,10 @@ pub(super) fn split(arg: &Arg, raw: &OsStr) -> Vec<OsString> {
     cleaned
 }
 
-/// Runs the option's parser on each value. Rejects a URL in place of an address, and a secret in
-/// place of a path.
+/// Runs the option's parser on each value. Rejects a URL in place of an address.
 pub(super) fn check(arg: &Arg, values: &[OsString]) -> Result<(), Invalid> {
     for value in values {
         let text = value.to_string_lossy();
-        // A node would print the path, or create a file with the secret as its name.
-        if is_path(arg) && is_secret(arg, &text) && !Path::new(value).exists() {
-            return Err(Invalid {
-                code: match arg.get_long() {
-                    Some("token-file") => "invalid_token_file",
-                    _ => "invalid_config",
-                },
-                value: "***".to_owned(),
-                reason: SECRET_AS_PATH.to_owned(),
-            });
-        }
         let advice = url_advice(&text).filter(|_| is_address(arg));
         let (code, reason) = match (parse(arg, value), advice) {
             (Ok(()), None) => continue,
@@ -112,18 +98,6 @@ pub(super) fn check(arg: &Arg, values: &[OsString]) -> Result<(), Invalid> {
         });
     }
     Ok(())
-}
-
-/// Returns whether the value of an option has the form of a token, a private key or a cluster
-/// secret.
-fn is_secret(arg: &Arg, text: &str) -> bool {
-    if contains_token(text) || text.contains("PRIVATE KEY-----") {
-        return true;
-    }
-    // A cluster secret has no prefix. It is usually base64, whose padding tells it from a path, or
-    // hexadecimal.
-    let is_encoded = text.ends_with('=') || text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    arg.get_long() == Some("cluster-secret-file") && text.len() >= SECRET_BYTES_MIN && is_encoded
 }
 
 /// Rejects a URL in the address options that are not settings, such as `restore --listen`.

@@ -654,7 +654,7 @@ async fn status_takes_connection_options_before_and_after_the_subcommand() {
         .run(&format!("--token-file absent status --url {url}"), &[])
         .await;
     assert!(
-        output.exit == 2 && output.err.contains("absent"),
+        output.exit == 2 && output.err.contains("--token-file"),
         "{}",
         output.err
     );

@@ -234,7 +234,7 @@ async fn tls_failures_are_described_in_words() {
     for (file, cause) in [
         ("ca.key", "contains no valid PEM certificate"),
         ("large.crt", "exceeds the limit of 1048576 bytes"),
-        ("missing.crt", "cannot read missing.crt"),
+        ("./missing.crt", "cannot read ./missing.crt"),
     ] {
         let command = list(&format!("https://{api} --ca-cert {file}"));
         scratch.fails(&command, 2, cause, "--ca-cert").await;

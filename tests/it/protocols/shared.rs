@@ -231,7 +231,7 @@ async fn missing_or_conflicting_setting_is_named() {
         ),
         (
             "--leaf-listen=127.0.0.1:9000 --leaf-token-file=absent.token",
-            "absent.token",
+            "cannot use --leaf-token-file",
         ),
         (
             "--redis-listen=127.0.0.1:9000 --mysql-listen=127.0.0.1:9000",

@@ -8,9 +8,10 @@ use highwater_common::secrets::TokenSecret;
 use tempfile::TempDir;
 
 use crate::support::client::client_builder;
-use crate::support::node::{highwater_command, run_to_exit};
+use crate::support::node::{
+    Node, highwater_command, run_to_exit, serve_args, wait_until_ready, with_args,
+};
 
-const ADVICE: &str = "expected the path of a file, but got a secret";
 /// The options that keep a node off the default ports, if it starts by mistake.
 const SERVE: &str = "serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0";
 
@@ -28,10 +29,11 @@ impl Shell {
         }
     }
 
-    /// Runs a command line, which may start with a variable. Replaces `HOST` and `VALUE` in it.
-    /// Returns the exit code and all output.
+    /// Runs a command line, which may start with a variable. Replaces `SERVE`, `HOST` and `VALUE`
+    /// in it. Returns the exit code and all output.
     async fn run(&self, line: &str, value: &str) -> (Option<i32>, String) {
         let host = self.silent.local_addr().unwrap().to_string();
+        let line = line.replace("SERVE", SERVE);
         let words = line.split(' ');
         let words = words.map(|word| word.replace("HOST", &host).replace("VALUE", value));
         let mut words = words.peekable();
@@ -47,62 +49,109 @@ impl Shell {
     }
 }
 
+/// Each command line that reads a credential, and the setting that its error must name.
+const READERS: [(&str, &str); 10] = [
+    ("next p --token-file=VALUE", "--token-file"),
+    ("next p --ca-cert=VALUE", "--ca-cert"),
+    ("HIGHWATER_TOKEN_FILE=VALUE status", "HIGHWATER_TOKEN_FILE"),
+    ("agent --socket s --token-file=VALUE", "--token-file"),
+    (
+        "HIGHWATER_LEAF_TOKEN_FILE=VALUE config",
+        "--leaf-token-file",
+    ),
+    (
+        "config --cluster-secret-file=VALUE",
+        "--cluster-secret-file",
+    ),
+    ("SERVE --cluster-secret-file=VALUE", "--cluster-secret-file"),
+    ("config --json --tls-cert cert --tls-key=VALUE", "--tls-key"),
+    ("config --tls-cert=VALUE --tls-key key", "--tls-cert"),
+    (
+        "config --peer-tls-cert cert --peer-tls-key=VALUE --peer-tls-ca cert",
+        "--peer-tls-key",
+    ),
+];
+
 #[tokio::test]
-async fn path_that_resembles_a_secret_is_used_and_named() {
+async fn missing_file_has_its_setting_named_and_its_path_only_if_its_directory_exists() {
     let shell = Shell::new();
+    fs::write(shell.directory.path().join("cert"), "").unwrap();
+    fs::create_dir(shell.directory.path().join("keys")).unwrap();
     let token = TokenSecret::generate();
-    let existing = shell.directory.path().join(token.reveal());
-    fs::write(&existing, TokenSecret::generate().reveal()).unwrap();
-    fs::set_permissions(&existing, fs::Permissions::from_mode(0o600)).unwrap();
+    let digits = &token.reveal()[4..];
 
-    for (line, path) in [
-        ("next p --token-file VALUE", "hwt_worker.token"),
-        (
-            "config --cluster-secret-file VALUE",
-            "etc/highwater/secrets/production/cluster",
-        ),
+    for (form, is_printed) in [
+        ("keys/@", true),
+        ("./@", true),
+        ("hwt_@", false),
+        ("./hwt_@", false),
+        ("@", false),
+        ("a+@", false),
+        ("/@", false),
+        ("a/@=", false),
+        ("-----BEGIN PRIVATE KEY-----\n@@@@@@\n", false),
     ] {
-        let (exit, printed) = shell.run(line, path).await;
+        for (line, setting) in READERS {
+            let (exit, printed) = shell.run(line, &form.replace('@', digits)).await;
 
-        assert_eq!(exit, Some(2), "{printed}");
-        assert!(printed.contains(&format!("{path}: No such")), "{printed}");
+            assert_eq!(printed.contains(digits), is_printed, "{line}: {printed}");
+            let (_, error) = printed.rsplit_once("cannot ").expect(&printed);
+            let is_named = error.contains(setting) || printed.contains(&format!("use {setting}"));
+            assert!(is_named, "{line}: {printed}");
+            assert_eq!(exit, Some(2), "{line}: {printed}");
+        }
     }
-    let line = "config --admin-token-file VALUE";
-    let (exit, printed) = shell.run(line, token.reveal()).await;
-    assert_eq!(exit, Some(0), "{printed}");
 }
 
 #[tokio::test]
-async fn secret_in_place_of_a_path_is_rejected_and_not_printed() {
+async fn token_in_place_of_the_admin_token_file_is_rejected_and_not_printed() {
     let shell = Shell::new();
     let token = TokenSecret::generate();
     let token = token.reveal();
-    let digits = &token[4..40];
     let toml = format!("admin_token_file = '{token}'");
     fs::write(shell.directory.path().join("node.toml"), toml).unwrap();
-    let key = format!("-----BEGIN PRIVATE KEY-----\n{digits}\n-----END PRIVATE KEY-----");
-    let base64 = format!("a/{digits}+=");
 
     for (line, value) in [
-        ("next p --token-file VALUE", token),
-        ("next p --json --token-file ./VALUE", &token[..50]),
-        ("next p --ca-cert VALUE", token),
-        ("HIGHWATER_TOKEN_FILE=VALUE status", token),
-        ("HIGHWATER_TOKEN_FILE=VALUE agent --socket s", token),
-        ("HIGHWATER_LEAF_TOKEN_FILE=VALUE config", token),
+        ("SERVE --admin-token-file VALUE", token),
+        ("SERVE --admin-token-file ./VALUE", &token[..50]),
+        ("SERVE --admin-token-file a/VALUE", &token[4..]),
+        ("config --admin-token-file ./VALUE", token),
         ("config --config node.toml", token),
-        ("config --tls-cert c --tls-key=VALUE", &key),
-        ("config --cluster-secret-file VALUE", &base64),
-        ("config --cluster-secret-file VALUE", digits),
-        (&format!("{SERVE} --admin-token-file VALUE"), token),
     ] {
         let (exit, printed) = shell.run(line, value).await;
 
-        assert!(!printed.contains(digits), "{line}: {printed}");
-        assert!(printed.contains(ADVICE), "{line}: {printed}");
+        assert!(!printed.contains(&token[4..40]), "{line}: {printed}");
+        assert!(printed.contains("use --admin-token-file"), "{printed}");
         assert_eq!(exit, Some(2), "{line}");
     }
     assert_eq!(fs::read_dir(&shell.directory).unwrap().count(), 1);
+}
+
+// Release 0.11.0 took a token in place of the path as the name of a new file.
+#[tokio::test]
+async fn generated_admin_token_works_before_and_after_its_file_is_renamed() {
+    let shell = Shell::new();
+    let path = |name: &str| shell.directory.path().join(name).display().to_string();
+    let given = TokenSecret::generate();
+    let generated = TokenSecret::generate();
+    for name in [given.reveal(), "operator.token"] {
+        fs::write(path(name), generated.reveal()).unwrap();
+        fs::set_permissions(path(name), fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    let data = shell.directory.path().join("data");
+
+    for name in [given.reveal(), "admin.token"] {
+        fs::rename(path(given.reveal()), path(name)).unwrap();
+        let arguments = with_args(serve_args(&data), &["--admin-token-file", &path(name)]);
+        let node = Node::start(&shell.directory.path().join("log"), arguments);
+        let url = wait_until_ready(&data).await;
+
+        let list = "token list --token-file operator.token --url VALUE";
+        let (exit, printed) = shell.run(list, &url).await;
+
+        assert_eq!(exit, Some(0), "{printed}");
+        assert!(node.terminate().await.success());
+    }
 }
 
 #[tokio::test]
@@ -158,6 +207,7 @@ fn rust_client_omits_tokens_and_passwords_from_its_errors() {
 
     for builder in [
         builder(url).token_file(token),
+        builder(url).token_file(digits),
         builder(url).ca_certificate(token),
         builder(&format!("{url}?token={token}")),
         builder(&format!("http://app:{digits}/a@node.invalid")),

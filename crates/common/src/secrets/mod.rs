@@ -6,13 +6,14 @@
 mod redaction;
 mod token;
 
-pub use redaction::{contains_token, redact};
+pub use redaction::{printable_path, redact};
 pub use token::{PREFIX as TOKEN_PREFIX, TokenSecret, TokenSecretError};
 
 use std::fs::{self, File};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
+use self::redaction::find_token;
 use crate::{platform, random};
 
 /// The maximum size of a secret file.
@@ -25,18 +26,11 @@ pub const MODE_ADVICE: &str = "if this process's user owns it, run chmod 600 on 
     it, give it this process's group and run chmod 640 on it; rotate the secret if it may have \
     leaked";
 
-/// The error for a secret in place of its file's path.
-pub const SECRET_AS_PATH: &str = "expected the path of a file, but got a secret; save the secret in \
-    a file with mode 600, and pass that file's path";
-
 /// Returns the contents of a secret file without a byte order mark or surrounding whitespace. Fails
 /// if other users can access the file, or if it is larger than `SECRET_BYTES_MAX`.
 pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
-    if contains_token(&path.to_string_lossy()) && !path.exists() {
-        return Err(SecretError::TokenAsPath);
-    }
     let unreadable = |source| SecretError::Unreadable {
-        path: path.to_path_buf(),
+        path: printable_path(path),
         source,
     };
     let file = File::open(path).map_err(unreadable)?;
@@ -50,14 +44,11 @@ pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
     file.read_to_end(&mut bytes).map_err(unreadable)?;
     if file.limit() == 0 {
         let reason = format!("the file exceeds the size limit of {SECRET_BYTES_MAX} bytes");
-        return Err(unreadable(io::Error::new(
-            io::ErrorKind::FileTooLarge,
-            reason,
-        )));
+        return Err(unreadable(io::Error::new(ErrorKind::FileTooLarge, reason)));
     }
     let text = str::from_utf8(&bytes).map_err(|_invalid| {
         let reason = "the file is not UTF-8 text; save it as UTF-8";
-        unreadable(io::Error::new(io::ErrorKind::InvalidData, reason))
+        unreadable(io::Error::new(ErrorKind::InvalidData, reason))
     })?;
     Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
 }
@@ -74,24 +65,33 @@ pub fn read_token(path: &Path) -> Result<TokenSecret, SecretError> {
     })
 }
 
+/// Returns whether [`read_or_create_token`] creates the file. A user who passes a token instead of
+/// a path expects that token to work, so a new file never has a token as its name.
+#[must_use]
+pub fn needs_new_token(path: &Path) -> bool {
+    matches!(path.try_exists(), Ok(false)) && find_token(&path.to_string_lossy()).is_none()
+}
+
 /// Returns the token in a file. If the file does not exist, creates it with a new token and
 /// owner-only permissions.
 ///
 /// # Errors
 /// As for [`read_token`], and [`SecretError::Unwritable`] if the file cannot be created.
 pub fn read_or_create_token(path: &Path) -> Result<TokenSecret, SecretError> {
-    match read_token(path) {
-        Err(SecretError::Unreadable { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
-        }
-        read => return read,
+    if !needs_new_token(path) {
+        return read_token(path);
     }
-    match StagedSecret::write(path, TokenSecret::generate().reveal())?.install() {
-        // Another node created the file first.
+    let staged = StagedSecret::write(path, TokenSecret::generate().reveal());
+    match staged.and_then(StagedSecret::install) {
+        // If the file exists, another node has created it first.
         Err(SecretError::Unwritable { source, .. })
-            if source.kind() == io::ErrorKind::AlreadyExists => {}
-        installed => installed?,
+            if source.kind() != ErrorKind::AlreadyExists =>
+        {
+            let path = printable_path(path);
+            Err(SecretError::Unwritable { path, source })
+        }
+        _ => read_token(path),
     }
-    read_token(path)
 }
 
 /// A secret written to an owner-only temporary file next to its destination. Dropping this value
@@ -180,16 +180,13 @@ impl Drop for StagedSecret {
 #[derive(Debug, thiserror::Error)]
 pub enum SecretError {
     /// The file does not exist or cannot be read.
-    #[error("cannot read the secret file {}", path.display())]
+    #[error("cannot read the token file {}", path.display())]
     Unreadable {
-        /// The path of the file.
+        /// The path of the file, or a placeholder if the path may be the secret itself.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
     },
-    /// The path is a token, and names no file.
-    #[error("{SECRET_AS_PATH}")]
-    TokenAsPath,
     /// The file cannot be created or written.
     #[error("cannot write the secret file {}", path.display())]
     Unwritable {
@@ -240,10 +237,7 @@ mod tests {
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
         let nowhere = directory.path().join("none/admin.token");
         let error = read_or_create_token(&nowhere).unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            format!("cannot write the secret file {}", nowhere.display())
-        );
+        assert!(matches!(error, SecretError::Unwritable { .. }), "{error}");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! of its file's path. Errors repeat such input, and end up in logs.
 
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 
 use super::token::PREFIX;
 
@@ -9,10 +10,15 @@ use super::token::PREFIX;
 /// with fewer digits lacks more than 64 random bits. A file name such as `hwt_worker` is shorter.
 const TOKEN_DIGITS_MIN: usize = 32;
 
-/// Returns whether the text contains a token, or most of a token.
+/// Returns the path of a secret's file for a message. The value may be the secret itself, unless
+/// the file or its directory exists. The root does not count, because base64 can start with `/`.
 #[must_use]
-pub fn contains_token(text: &str) -> bool {
-    find_token(text).is_some()
+pub fn printable_path(path: &Path) -> PathBuf {
+    let directory = path.parent().filter(|it| it.parent().is_some());
+    if path.exists() || directory.is_some_and(Path::is_dir) {
+        return redact(&path.to_string_lossy()).into();
+    }
+    "<not shown: may be a secret instead of a path>".into()
 }
 
 /// Returns the text without the digits of its tokens and the passwords of its URLs. JSON stays
@@ -34,7 +40,7 @@ fn mask(mut text: &str, find: fn(&str) -> Option<Range<usize>>) -> String {
 }
 
 /// Returns the position of the first token's digits.
-fn find_token(text: &str) -> Option<Range<usize>> {
+pub(super) fn find_token(text: &str) -> Option<Range<usize>> {
     text.match_indices(PREFIX).find_map(|(at, _)| {
         let start = at + PREFIX.len();
         let rest = text.get(start..)?.bytes();
@@ -70,7 +76,6 @@ mod tests {
             r#"{"url":"http://a:1","user":"ö@b"}"#,
         ] {
             assert_eq!(redact(text), text);
-            assert!(!contains_token(text), "{text}");
         }
     }
 

@@ -392,9 +392,12 @@ pub enum ConfigError {
         FeatureLevel::LATEST
     )]
     FeatureLevel { level: u32 },
-    /// A secret file is unusable.
-    #[error(transparent)]
-    Secret(#[from] SecretError),
+    /// The admin token file is unusable.
+    #[error("cannot use --admin-token-file")]
+    AdminToken(#[source] SecretError),
+    /// The Leaf listener's token file is unusable.
+    #[error("cannot use --leaf-token-file")]
+    LeafToken(#[source] SecretError),
     /// The admin token file contains something other than a token.
     #[error(
         "{} does not contain a valid token: a token must start with {TOKEN_PREFIX}; copy the \
@@ -445,7 +448,7 @@ impl ConfigError {
                 path,
                 source: TokenSecretError::Prefix,
             } => Self::NoAdminToken { path },
-            other => other.into(),
+            other => Self::AdminToken(other),
         }
     }
 }

@@ -10,14 +10,13 @@ use crate::telemetry::metrics::Metrics;
 /// Runs the startup checks that have no side effects: the token, certificate and secret files are
 /// usable, and each address resolves and is secured or allowed. Binds no socket and writes no file.
 pub fn check(config: &Config) -> Result<(), ServerError> {
-    // A node creates its token file if it is missing.
     let token_file = config.admin_token_file.as_deref();
-    if let Some(file) = token_file.filter(|file| !matches!(file.try_exists(), Ok(false))) {
+    if let Some(file) = token_file.filter(|file| !secrets::needs_new_token(file)) {
         secrets::read_token(file).map_err(ConfigError::for_admin_token)?;
     }
     NodeCredentials::load(&config.security, None, Metrics::default())?;
     if let Some(file) = &config.protocols.leaf_token_file {
-        secrets::read_token(file).map_err(ConfigError::from)?;
+        secrets::read_token(file).map_err(ConfigError::LeafToken)?;
     }
     let protocols = config
         .protocols

@@ -293,12 +293,12 @@ mod tests {
         ConfigError::FeatureLevel { .. } => [ConfigError::FeatureLevel { level: 9 }],
         ConfigError::ElectionTimeout { .. } => [ConfigError::ElectionTimeout { millis: 50, shortest: 80 }],
         ConfigError::Heartbeat { .. } => [ConfigError::Heartbeat { millis: 5 }],
-        ConfigError::Secret(_) => [
-            ConfigError::Secret(SecretError::Unreadable { path: "FILE".into(), source: os(13) }),
-            ConfigError::Secret(SecretError::Unwritable { path: "FILE".into(), source: os(13) }),
-            ConfigError::Secret(SecretError::Open { path: "FILE".into(), mode: 0o644 }),
-            ConfigError::Secret(SecretError::NoToken { path: "FILE".into(), source: TokenSecretError::Check })
+        ConfigError::AdminToken(_) => [
+            ConfigError::AdminToken(SecretError::Unwritable { path: "FILE".into(), source: os(13) }),
+            ConfigError::AdminToken(SecretError::Open { path: "FILE".into(), mode: 0o644 }),
+            ConfigError::AdminToken(SecretError::NoToken { path: "FILE".into(), source: TokenSecretError::Check })
         ],
+        ConfigError::LeafToken(_) => [ConfigError::LeafToken(SecretError::Unreadable { path: "FILE".into(), source: os(13) })],
         ConfigError::NoAdminToken { .. } => [ConfigError::NoAdminToken { path: "FILE".into() }],
         ConfigError::Unresolved { .. } => [ConfigError::Unresolved {
             address: "HOST:7101".parse().unwrap(),
@@ -313,8 +313,8 @@ mod tests {
 
     samples! { protection_samples, SecurityError,
         SecurityError::Unreadable { .. } => [
-            SecurityError::Unreadable { path: "FILE".into(), cause: os(2) },
-            SecurityError::Unreadable { path: "FILE".into(), cause: os(13) }
+            SecurityError::Unreadable { path: "FILE".into(), flag: "--tls-key", cause: os(2) },
+            SecurityError::Unreadable { path: "FILE".into(), flag: "--tls-key", cause: os(13) }
         ],
         SecurityError::TooLarge { .. } => [SecurityError::TooLarge { path: "FILE".into() }],
         SecurityError::UnsafePermissions { .. } => [SecurityError::UnsafePermissions { path: "FILE".into(), mode: 0o644 }],

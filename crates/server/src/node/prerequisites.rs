@@ -65,7 +65,8 @@ pub(super) async fn read_leaf_token(config: &Config) -> Result<Option<TokenSecre
     let is_on = |protocol| protocols.listen.contains_key(&protocol);
     let is_used = is_on(Protocol::Leaf) || is_on(Protocol::Tinyid);
     let path = protocols.leaf_token_file.as_deref().filter(|_| is_used);
-    Ok(open_optional("token file", path, secrets::read_token).await?)
+    let token = open_optional("token file", path, secrets::read_token);
+    token.await.map_err(ConfigError::LeafToken)
 }
 
 /// Loads the certificates and secrets. A renewal writes a certificate and its key one after the

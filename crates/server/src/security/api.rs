@@ -89,8 +89,10 @@ impl Source for ApiFiles {
 
     fn read(&self) -> Result<Self::Contents, SecurityError> {
         // The CA file only feeds a metric, so it must not prevent a start or a renewal.
-        let trusted = self.ca_file.as_deref().and_then(|file| read(file).ok());
-        Ok((self.own.read()?, trusted.unwrap_or_default()))
+        let ca_file = self.ca_file.as_deref();
+        let trusted = ca_file.and_then(|file| read(file, "--ca-cert").ok());
+        let own = self.own.read(["--tls-cert", "--tls-key"])?;
+        Ok((own, trusted.unwrap_or_default()))
     }
 
     fn build(

@@ -22,9 +22,9 @@ pub struct Certificate {
 }
 
 impl CertificateFiles {
-    /// Reads the certificate file and the key file.
-    pub fn read(&self) -> Result<[Vec<u8>; 2], SecurityError> {
-        Ok([read(&self.certificate)?, read_secret(&self.key)?])
+    /// Reads the certificate file and the key file, which the two flags name.
+    pub fn read(&self, [cert, key]: [&'static str; 2]) -> Result<[Vec<u8>; 2], SecurityError> {
+        Ok([read(&self.certificate, cert)?, read_secret(&self.key, key)?])
     }
 
     /// Parses the contents of both files, and checks that the key matches the certificate.

@@ -13,8 +13,12 @@ use crate::host::advice_for;
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
     /// The file cannot be read.
-    #[error("cannot read {}: {cause}; {}", path.display(), advice_for(cause))]
-    Unreadable { path: PathBuf, cause: io::Error },
+    #[error("cannot read {} (set by {flag}): {cause}; {}", path.display(), advice_for(cause))]
+    Unreadable {
+        path: PathBuf,
+        flag: &'static str,
+        cause: io::Error,
+    },
     /// The file is too large to be a certificate, key or secret file.
     #[error(
         "{} exceeds the size limit of {FILE_BYTES_MAX} bytes; check that it is the intended \

@@ -4,33 +4,35 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use highwater_common::{platform, trust};
+use highwater_common::{platform, secrets, trust};
 
 use super::SecurityError;
 
-/// Reads a certificate file.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {
+/// Reads the certificate file that `flag` names.
+pub(super) fn read(path: &Path, flag: &'static str) -> Result<Vec<u8>, SecurityError> {
     let read = File::open(path).and_then(trust::read_bounded);
-    read.map_err(unreadable(path))
+    read.map_err(unreadable(path, flag))
 }
 
-/// Reads a secret file. Rejects it if other users can read it.
-pub(super) fn read_secret(path: &Path) -> Result<Vec<u8>, SecurityError> {
-    let file = File::open(path).map_err(unreadable(path))?;
+/// Reads the secret file that `flag` names. Rejects it if other users can read it.
+pub(super) fn read_secret(path: &Path, flag: &'static str) -> Result<Vec<u8>, SecurityError> {
+    let file = File::open(path).map_err(unreadable(path, flag))?;
     // Check the open file rather than the path, which may refer to another file by now.
-    let metadata = file.metadata().map_err(unreadable(path))?;
+    let metadata = file.metadata().map_err(unreadable(path, flag))?;
     if let Some(mode) = platform::insecure_mode(&metadata) {
         let path = path.to_owned();
         return Err(SecurityError::UnsafePermissions { path, mode });
     }
-    trust::read_bounded(file).map_err(unreadable(path))
+    trust::read_bounded(file).map_err(unreadable(path, flag))
 }
 
-fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> SecurityError + use<> {
-    let path = path.to_owned();
-    |cause| match cause.kind() {
-        io::ErrorKind::FileTooLarge => SecurityError::TooLarge { path },
-        _ => SecurityError::Unreadable { path, cause },
+fn unreadable(path: &Path, flag: &'static str) -> impl FnOnce(io::Error) -> SecurityError {
+    move |cause| {
+        let path = secrets::printable_path(path);
+        match cause.kind() {
+            io::ErrorKind::FileTooLarge => SecurityError::TooLarge { path },
+            _ => SecurityError::Unreadable { path, flag, cause },
+        }
     }
 }
 
@@ -43,10 +45,10 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         for read in [read, read_secret] {
             file.as_file().set_len(trust::FILE_BYTES_MAX).unwrap();
-            read(file.path()).unwrap();
+            read(file.path(), "--tls-key").unwrap();
 
             file.as_file().set_len(trust::FILE_BYTES_MAX + 1).unwrap();
-            let error = read(file.path()).unwrap_err().to_string();
+            let error = read(file.path(), "--tls-key").unwrap_err().to_string();
             assert!(error.contains("size limit of 1048576 bytes"), "{error}");
         }
     }

@@ -26,7 +26,6 @@ pub use self::error::SecurityError;
 pub(crate) use self::handshakes::HandshakeLimiter;
 pub(crate) use self::peer_auth::{PeerAuth, PeerAuthError};
 pub(crate) use self::reloader::Reloader;
-pub use self::secret::SECRET_BYTES_MIN;
 
 use rustls::pki_types::ServerName;
 

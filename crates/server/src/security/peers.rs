@@ -104,7 +104,8 @@ impl Source for PeerCertificates {
     const PORT: &'static str = "peer";
 
     fn read(&self) -> Result<Self::Contents, SecurityError> {
-        Ok((self.own.read()?, read(&self.ca_file)?))
+        let own = self.own.read(["--peer-tls-cert", "--peer-tls-key"])?;
+        Ok((own, read(&self.ca_file, "--peer-tls-ca")?))
     }
 
     fn build(
@@ -138,7 +139,7 @@ impl Source for SecretFile {
     const PORT: &'static str = "peer";
 
     fn read(&self) -> Result<Vec<u8>, SecurityError> {
-        read_secret(&self.0)
+        read_secret(&self.0, "--cluster-secret-file")
     }
 
     fn build(&self, text: &Vec<u8>) -> Result<Material<PeerTls>, SecurityError> {

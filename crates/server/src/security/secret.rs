@@ -12,7 +12,7 @@ use highwater_common::trust::{BOM, without_bom};
 
 /// The minimum length of a secret. An attacker who has seen a proof could brute-force a shorter
 /// one.
-pub const SECRET_BYTES_MIN: usize = 32;
+pub(super) const SECRET_BYTES_MIN: usize = 32;
 /// The maximum number of secrets in use at the same time.
 /// Test: `secret_file_needs_one_or_two_long_lines`.
 pub(super) const SECRETS_MAX: usize = 2;

@@ -1,6 +1,9 @@
 //! `highwater config`: validates a node's settings and prints each with its source.
 
+use std::path::Path;
+
 use clap::{Arg, ArgMatches, Args as _, Command};
+use highwater_common::secrets::printable_path;
 use highwater_server::config::{ClusterMode, Config};
 use highwater_server::node;
 use highwater_server::types::Address;
@@ -28,6 +31,8 @@ reason that may be temporary, such as a host name that does not resolve";
 
 /// The settings whose default is in the cluster file, if there is one.
 const CLUSTER_FILE_SETTINGS: [&str; 4] = ["listen", "peer-listen", "advertise", "peer-advertise"];
+/// The endings of the settings that name the file of a token, a secret, a key or a certificate.
+const CREDENTIAL_FILES: [&str; 4] = ["_file", "_key", "_cert", "_ca"];
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -115,6 +120,9 @@ fn parsed(arg: &Arg, matches: &ArgMatches) -> Option<Value> {
         return Some(items.collect());
     }
     let text = items.next()?;
+    if CREDENTIAL_FILES.iter().any(|ending| id.ends_with(ending)) {
+        return Some(json!(printable_path(Path::new(&*text))));
+    }
     if matches!(arg.get_value_names(), Some([name]) if name == "N") {
         return text.parse::<u64>().ok().map(Value::from);
     }
