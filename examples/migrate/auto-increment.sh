@@ -268,6 +268,24 @@ require_own_plan() {
     fail "the migration of $name has begun, but no listed shard has one of its bands: check HIGHWATER_URL, and list every shard; for another application's table, choose another name with --sequence; for a rehearsal, use a separate cluster; only if every shard of that migration was rewound, replaced or retired, pass --removed $known_shards"
 }
 
+# Sets plan_last, the end of the plan's bands. That is its maximum, unless an operator has changed the maximum, which
+# cannot always be undone. The sequence's start still gives the end, because the gap is half as large as the bands.
+find_plan_end() {
+    local i gap=$((bands_first - sequence_start))
+    plan_last=$plan_max
+    [[ -n $plan ]] || return 0
+    if [[ -n $sequence ]]; then
+        # begin gives the gap 1 band per shard plus 1. Any other start is that of a sequence which it has not created.
+        ((gap > 0 && gap % plan_size == 0 && gap / plan_size <= known_shards + 1)) || return 0
+        plan_last=$((bands_first + 2 * gap - 1))
+        return
+    fi
+    for i in "${!shards[@]}"; do
+        ((extent_first[i] != bands_first || extent_last[i] == plan_max)) ||
+            fail "the maximum of $name.bands is $plan_max, but ${shards[i]} expects ${extent_last[i]}: check HIGHWATER_URL and --sequence; if the maximum was changed, set it back, or see \"Abandon a migration\" in docs/guide/migrate.md"
+    done
+}
+
 # Reads the shards, and then the cluster, so that the sequence's mark covers every id that was read.
 read_state() {
     local i j
@@ -292,10 +310,12 @@ read_state() {
     raise mark $((sequence_start - 1))
 
     read_field plan_size "$plan" increment
-    read_field plan_last "$plan" max_value
+    read_field plan_max "$plan" max_value
     read_field latest_band "$plan" high
     read_field next_band "$plan" next
     read_field bands_first "$plan" start
+    read_field known_shards "$plan" max_lease
+    find_plan_end
     bands_last=$plan_last
     # Bands from band.sql have no plan in the cluster, and their shards may disagree.
     for i in "${!shards[@]}"; do
@@ -304,7 +324,6 @@ read_state() {
         raise bands_last "${band_last[i]}"
     done
 
-    read_field known_shards "$plan" max_lease
     require_own_plan
     ((${#shards[@]} + removed >= known_shards)) ||
         fail "$table has $known_shards shards, but the command lists ${#shards[@]}: list every shard, or pass --removed N if N of them no longer exist"
@@ -530,6 +549,8 @@ give_band() {
           CREATE TRIGGER $(trigger probe) AFTER INSERT ON $table_name FOR EACH ROW DO 0 //
           DROP TRIGGER $(trigger probe) //"
         first=$(highwater next "$name.bands") || fail "cannot lease a band; fix the cause, and run the same command again"
+        # A raised maximum no longer stops the plan at the end of the bands.
+        ((first < bands_last)) || fail "another run has taken the last spare band: run the same command again"
     fi
     last=$((first + band_size - 1))
     next_band=$((last + 1))
@@ -758,7 +779,7 @@ step_retire() {
         fi
         change "$i" "has no triggers" "$drops"
     done
-    # A plan that has granted most of its bands would raise the alert for a sequence near its end.
+    # A plan that has granted most of its bands would be reported as a sequence near its end.
     [[ -z $plan || $plan == *'"retired":true'* ]] || change_cluster sequence retire "$name.bands"
 }
 
@@ -814,8 +835,9 @@ if (($(printf %s "$table" | wc -c) > 48)); then prefix=highwater_$(printf %s "$t
 prefix_text=$(string "$prefix")
 
 identity=() version=() engine=() stride=() counter=() rejects=()
-mark=0 sequence_start=0 sequence_max=0 plan_size=0 plan_last=0 latest_band=0 known_shards=0
+mark=0 sequence_start=0 sequence_max=0 plan_size=0 plan_max=0 latest_band=0 known_shards=0
 [[ -z $dry_run ]] || echo "dry run: nothing is changed"
 read_state
+((plan_max == plan_last)) || warn "the maximum of $name.bands was changed to $plan_max, but the bands still end at $plan_last"
 warn_of_repeats
 "step_$step"

@@ -276,6 +276,33 @@ tests:
           {labels: '{alertname="HighwaterSequenceNearEnd", sequence="ahead"}', value: 1},
           {labels: '{alertname="HighwaterSequenceEnds", sequence="ahead"}', value: 1}]}
 
+  # "begun", "late" and "spent" are plans of auto-increment.sh. The others are ordinary counters.
+  - name: only a migration's plan with a spare band is exempt from the exhaustion alerts
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="begun.bands"}', values: '4x15'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="begun.bands"}', values: '0.33x15'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="begun.bands"}', values: '600x15'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="late.bands"}', values: '1x15'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="late.bands"}', values: '0.99x15'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="spent.bands"}', values: '0x15'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="spent.bands"}', values: '1x15'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="fast.bands"}', values: '30000x15'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="fast.bands"}', values: '0.1x15'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="fast.bands"}', values: '600x15'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="full.bands"}', values: '4x15'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="full.bands"}', values: '0.9999x15'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="small"}', values: '4x15'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="small"}', values: '0.33x15'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="small"}', values: '600x15'}
+    promql_expr_test:
+      # Each has both the warning and the critical alert.
+      - {expr: 'count by (sequence) (ALERTS{alertstate="firing", sequence!=""})', eval_time: 12m, exp_samples: [
+          {labels: '{sequence="spent.bands"}', value: 2},
+          {labels: '{sequence="fast.bands"}', value: 2},
+          {labels: '{sequence="full.bands"}', value: 2},
+          {labels: '{sequence="small"}', value: 2}]}
+
   # All three marks fall in a restore. "skips" is idle and then skips to the clock, "repeats" grants
   # below its old mark, and "counter" has lost its layout.
   - name: the mark of a time-based sequence fell only if it grants below its old mark

@@ -136,10 +136,19 @@ groups:
       # A sequence that follows the clock has an exact end date, and can be 80% used years before it.
       - record: job_sequence:highwater_sequence_used_ratio:max
         expr: max by (job, sequence) (highwater_sequence_used_ratio unless highwater_sequence_ahead_seconds < 2)
+      # The plans of auto-increment.sh that have a spare band. A plan has about 2 values per shard, so
+      # one band is a large part of it. Its size tells it from a counter with such a name.
+      - record: job_sequence:highwater_sequence_remaining:plans
+        expr: |
+          min by (job, sequence) (
+            highwater_sequence_remaining{sequence=~".+[.]bands"} < 10000 * (1 - highwater_sequence_used_ratio)
+          )
       - alert: HighwaterSequenceNearEnd
         expr: |
-          job_sequence:highwater_sequence_used_ratio:max >= 0.8
-          or min by (job, sequence) (highwater_sequence_exhausted_in_seconds) < 30 * 86400
+          (
+            job_sequence:highwater_sequence_used_ratio:max >= 0.8
+            or min by (job, sequence) (highwater_sequence_exhausted_in_seconds) < 30 * 86400
+          ) unless job_sequence:highwater_sequence_remaining:plans
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -147,8 +156,10 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatersequencenearend'
       - alert: HighwaterSequenceEnds
         expr: |
-          job_sequence:highwater_sequence_used_ratio:max >= 0.95
-          or min by (job, sequence) (highwater_sequence_exhausted_in_seconds) < 86400
+          (
+            job_sequence:highwater_sequence_used_ratio:max >= 0.95
+            or min by (job, sequence) (highwater_sequence_exhausted_in_seconds) < 86400
+          ) unless job_sequence:highwater_sequence_remaining:plans
           or (
             max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})
             and on (job) last_over_time(job:highwater:known[1d])

@@ -552,6 +552,35 @@ class Recipe(Shards):
 
         self.follow(REJECT, FINISH)
 
+    def test_widened_plan_is_named_and_adds_no_band(self):
+        self.follow(BEGIN)
+        self.node.cli("sequence", "alter", "comments.bands", "--column", "bigint", "--allow-string-ids")
+        self.assertRegex(self.shell(CHECK[0]), f"maximum of comments.bands was changed.* end at {BANDS[-1][-1]}\nok")
+
+        self.set_counter(0, BANDS[0][-1])
+        self.shell(BEGIN[0])
+        self.assertEqual(self.generate(0), BANDS[2][0])
+        for _ in BANDS[3:]:
+            self.node.cli("next", "comments.bands")
+        self.set_counter(0, BANDS[2][-1])
+        self.assert_fails(BEGIN[0], "no spare band.*reject and finish")
+
+        for command, _ in (REJECT, FINISH, RETIRE, CHECK):
+            self.shell(command)
+        self.assertEqual(self.lease(), BANDS[-1].stop)
+
+    def test_changed_maximum_of_an_interrupted_plan_is_named(self):
+        working = (self.home / "highwater").read_text()
+        self.install("highwater", f'[ "$2 $3" != "create comments" ] || exit 1\n{working}')
+        self.assert_fails(BEGIN[0], "sequence create comments .* failed")
+        self.install("highwater", working)
+        self.node.cli("sequence", "alter", "comments.bands", "--column", "int")
+
+        self.assert_fails(BEGIN[0], f"maximum of comments.bands is .* expects {BANDS[-1][-1]}.*set it back")
+
+        self.node.cli("sequence", "alter", "comments.bands", "--max-value", BANDS[-1][-1])
+        self.follow(BEGIN)
+
     def test_full_gap_fails_leases_until_the_sequence_continues_above_the_bands(self):
         self.follow(BEGIN)
         self.node.cli("sequence", "advance", "comments", GAP[-2], "--yes")

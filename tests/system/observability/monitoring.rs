@@ -187,6 +187,10 @@ async fn every_dashboard_query_returns_a_number() {
             client.lease(&sequence, RangeCount::ONE).await.unwrap();
         }
 
+        // A new counter has no estimate of its time left.
+        let url = cluster.url(1).unwrap();
+        request("PUT", &url, "sequences/t", json!({"time": "js"})).await;
+
         for (title, query) in dashboard_queries(job) {
             if title == TOLERANCE_PANEL {
                 let query = format!("({query}) == {spare_voters}");

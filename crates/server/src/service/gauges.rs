@@ -250,7 +250,7 @@ fn add_sequence_gauges(gauges: &mut GaugeSet, overview: &Overview) {
     );
     gauges.add_labeled(
         "sequence_exhausted_in_seconds",
-        "Estimated time until the sequence is exhausted at the current rate, absent if it is idle",
+        "Estimated time until the sequence is exhausted at the current rate, absent if it is idle or new",
         each(|headroom| headroom.exhausted_in_seconds.map(float)),
     );
     gauges.add_labeled(

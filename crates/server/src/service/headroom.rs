@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::consensus::{CLOCK_WARNING_MS, Consensus};
 use crate::host;
-use crate::store::{RateTracker, Rates};
+use crate::store::{RateTracker, Rates, UsageRate};
 use crate::table::{Sequence, Table};
 use crate::telemetry::events::{Event, Events};
 
@@ -44,10 +44,10 @@ pub(crate) struct Headroom {
     pub(crate) remaining: u128,
     /// The fraction of all values that is used, from 0 to 1.
     pub(crate) used_ratio: f64,
-    /// The usage rate over the last few minutes. `None` during the node's first second, and for a
-    /// time-based sequence.
+    /// The usage rate over the last few minutes. `None` if it is unknown, and for a time-based
+    /// sequence.
     pub(crate) ids_per_second: Option<f64>,
-    /// Time until exhaustion at the current rate. `None` if the rate is zero or unknown.
+    /// Time until exhaustion at the current rate. `None` if the rate is zero, unknown or initial.
     pub(crate) exhausted_in_seconds: Option<u64>,
 }
 
@@ -60,14 +60,14 @@ impl Headroom {
     ) -> Self {
         Self::with_rate(
             sequence,
-            rates.map(|rates| rates.rate(name, sequence)),
+            rates.and_then(|rates| rates.rate(name, sequence)),
             now_ms,
         )
     }
 
-    /// Computes the headroom at the time `now_ms` of a sequence whose high-water mark rises by `rate`
-    /// per second. The clock determines the rate of a time-based sequence.
-    pub(crate) fn with_rate(sequence: &Sequence, rate: Option<f64>, now_ms: u64) -> Self {
+    /// Computes the headroom at the time `now_ms` of a sequence whose high-water mark rises at `rate`.
+    /// The clock determines the rate of a time-based sequence.
+    pub(crate) fn with_rate(sequence: &Sequence, rate: Option<UsageRate>, now_ms: u64) -> Self {
         let Sequence {
             settings,
             high,
@@ -77,8 +77,10 @@ impl Headroom {
         let position = sequence.position(now_ms);
         let remaining = settings.remaining_above(position);
         let increment = float(settings.increment().get().into());
-        let ids_per_second = rate.filter(|_| time.is_none()).map(|rate| rate / increment);
-        let moving = ids_per_second.filter(|rate| *rate > 0.0);
+        let rate = rate.filter(|_| time.is_none());
+        let ids_per_second = rate.map(|rate| rate.per_second() / increment);
+        let is_ongoing = matches!(rate, Some(UsageRate::Ongoing(_)));
+        let moving = ids_per_second.filter(|rate| is_ongoing && *rate > 0.0);
         Self {
             high: *high,
             next: settings.next_above(position),
@@ -147,7 +149,7 @@ impl Scan {
         let mut ids_per_second = 0.0;
         let mut in_order = rates.map(Rates::in_order);
         for (name, sequence) in table.iter().filter(|(_, sequence)| !sequence.retired) {
-            let rise = in_order.as_mut().map(|rate| rate(name, &sequence));
+            let rise = in_order.as_mut().and_then(|rate| rate(name, &sequence));
             let headroom = Headroom::with_rate(&sequence, rise, now_ms);
             let rate = headroom.ids_per_second.unwrap_or(0.0);
             count += 1;
@@ -444,6 +446,23 @@ mod tests {
                 (headroom.is_near_exhaustion(), headroom.warning()),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn only_an_ongoing_rate_gives_a_time_left() {
+        for (rate, high, seconds_left, is_critical) in [
+            (None, 20, None, false),
+            (Some(UsageRate::Initial(10.0)), 20, None, false),
+            (Some(UsageRate::Ongoing(0.0)), 20, None, false),
+            (Some(UsageRate::Ongoing(10.0)), 20, Some(8), true),
+            (Some(UsageRate::Initial(10.0)), 96, None, true),
+        ] {
+            let headroom = Headroom::with_rate(&used(high), rate, 0);
+
+            assert_eq!(headroom.ids_per_second, rate.map(UsageRate::per_second));
+            assert_eq!(headroom.exhausted_in_seconds, seconds_left, "{rate:?}");
+            assert_eq!(headroom.outlook().is_critical(), is_critical, "{rate:?}");
         }
     }
 

@@ -57,7 +57,7 @@ impl Rankings {
         let mut closest = Top::new(RANKED_MAX);
         let mut in_order = rates.map(Rates::in_order);
         for (name, sequence) in table.page(prefix, None).filter(|(_, it)| !it.retired) {
-            let rise = in_order.as_mut().map(|rate| rate(name, &sequence));
+            let rise = in_order.as_mut().and_then(|rate| rate(name, &sequence));
             let headroom = Headroom::with_rate(&sequence, rise, now_ms);
             closest.add(headroom.outlook().urgency(), name);
         }

@@ -263,7 +263,7 @@ fn page(table: &Table, query: &ListQuery, rates: Option<&Rates>, now_ms: u64) ->
     let rest = table.page(query.prefix.as_ref(), query.after.as_ref());
     let mut in_order = rates.map(Rates::in_order);
     let matches_filter = |(name, found): &(&SequenceName, Sequence)| {
-        let mut rise = || in_order.as_mut().map(|rate| rate(name, found));
+        let mut rise = || in_order.as_mut().and_then(|rate| rate(name, found));
         !query.near_end
             || !found.retired && Headroom::with_rate(found, rise(), now_ms).is_near_exhaustion()
     };

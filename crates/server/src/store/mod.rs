@@ -82,7 +82,7 @@ pub(crate) use snapshot::file::testing;
 pub(crate) use snapshot::file::{SnapshotFile, SnapshotReader};
 pub(crate) use snapshot::receiver::SnapshotInbox;
 pub use state_machine::usage_rate::MarkGrowth;
-pub(crate) use state_machine::usage_rate::{RateTracker, Rates};
+pub(crate) use state_machine::usage_rate::{RateTracker, Rates, UsageRate};
 pub(crate) use state_machine::{StateMachine, TableReader};
 #[cfg(test)]
 pub(crate) use tests::error_samples;

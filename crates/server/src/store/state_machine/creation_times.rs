@@ -3,39 +3,46 @@
 //! A sequence that is younger than the window of the usage rates is measured over its own age.
 //! The times are local to the node, and are not part of the replicated state.
 
+use std::ops::Bound;
+
 use highwater_common::sequence::SequenceName;
 use tokio::time::Instant;
 
 use crate::table::NameMap;
 
-/// The creation times of the current sampling interval and the previous one. Clones share structure.
+/// The number of times kept. A further new sequence has no rate until the oldest sample includes it.
+/// Test: `new_sequences_beyond_the_limit_have_no_rate_but_count_for_a_restore`.
+pub(in crate::store) const CREATION_TIMES_MAX: usize = 10_000;
+
+/// The creation times since the oldest sample. Clones share structure.
 #[derive(Debug, Clone, Default)]
-pub(super) struct CreationTimes {
-    previous: NameMap<Instant>,
-    current: NameMap<Instant>,
-}
+pub(super) struct CreationTimes(NameMap<Instant>);
 
 impl CreationTimes {
     /// Records that these sequences were created now.
     pub(super) fn add<'a>(&mut self, names: impl Iterator<Item = &'a SequenceName>) {
         let now = Instant::now();
-        for name in names {
-            match self.current.get_mut(name) {
+        let room = CREATION_TIMES_MAX.saturating_sub(self.0.len());
+        for name in names.take(room) {
+            match self.0.get_mut(name) {
                 Some(created) => *created = now,
-                None => self.current.push(name.clone(), now),
+                None => self.0.push(name.clone(), now),
             }
         }
     }
 
-    /// Returns the time of a sequence's creation, or `None` if it preceded both intervals.
+    /// Returns the time of a sequence's creation, if it is kept.
     pub(super) fn get(&self, name: &SequenceName) -> Option<Instant> {
-        let created = self.current.get(name).or_else(|| self.previous.get(name));
-        created.copied()
+        self.0.get(name).copied()
     }
 
-    /// Starts the next interval. Returns the expired times, so that the caller can free them
-    /// without holding a lock.
-    pub(super) fn start_interval(&mut self) -> NameMap<Instant> {
-        std::mem::replace(&mut self.previous, std::mem::take(&mut self.current))
+    /// Removes the times before `limit`.
+    pub(super) fn forget_before(&mut self, limit: Instant) {
+        let all = std::mem::take(&mut self.0);
+        for (name, created) in all.iter_from(Bound::Unbounded) {
+            if *created >= limit {
+                self.0.push(name.clone(), *created);
+            }
+        }
     }
 }

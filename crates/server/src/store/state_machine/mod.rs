@@ -8,7 +8,7 @@
 //! startup it is loaded from the snapshot, and openraft replays the log on top.
 
 pub(super) mod apply;
-mod creation_times;
+pub(super) mod creation_times;
 pub(super) mod usage_rate;
 
 use std::collections::VecDeque;

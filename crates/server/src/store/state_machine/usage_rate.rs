@@ -92,6 +92,49 @@ struct Mark {
     mean: f32,
 }
 
+/// The state of one sequence in a sample.
+#[derive(Debug, Clone, Copy)]
+enum Sampled {
+    /// The sequence did not exist yet.
+    Absent,
+    /// The sequence had no mark, or was time-based.
+    Unmarked,
+    Marked(Mark),
+}
+
+impl Sampled {
+    fn of(entry: Option<&Option<Mark>>) -> Self {
+        entry.map_or(Self::Absent, |mark| {
+            mark.map_or(Self::Unmarked, Self::Marked)
+        })
+    }
+
+    fn mark(self) -> Option<Mark> {
+        match self {
+            Self::Marked(mark) => Some(mark),
+            Self::Absent | Self::Unmarked => None,
+        }
+    }
+}
+
+/// The growth of a sequence's mark per second.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum UsageRate {
+    /// A rate that includes the first grant. Each worker leases a whole range for its first id, so
+    /// this rate does not predict the demand.
+    Initial(f64),
+    /// A rate since a sample that already had a mark of the sequence.
+    Ongoing(f64),
+}
+
+impl UsageRate {
+    pub(crate) fn per_second(self) -> f64 {
+        match self {
+            Self::Initial(rate) | Self::Ongoing(rate) => rate,
+        }
+    }
+}
+
 /// The distance by which advances and imports have raised each mark since the node started. These
 /// values were never granted. Clones share structure.
 #[derive(Debug, Clone, Default)]
@@ -177,10 +220,9 @@ impl RateTracker {
             // Sample in the background, because a large table is slow to scan.
             let sampling = host::in_background("pace", move || sample(at, &table, &skipped, last));
             if let Ok(sample) = sampling.await {
-                self.samples.lock().ignore_poison().push(sample);
+                let oldest_at = self.samples.lock().ignore_poison().push(sample);
                 let times = &self.tables.creation_times;
-                let expired = times.lock().ignore_poison().start_interval();
-                drop(expired);
+                times.lock().ignore_poison().forget_before(oldest_at);
             }
             sleep(INTERVAL).await;
         }
@@ -227,8 +269,11 @@ impl RateTracker {
 }
 
 impl Samples {
-    fn push(&mut self, sample: Sample) {
+    /// Adds a sample, and returns the time of the oldest sample that remains.
+    fn push(&mut self, sample: Sample) -> Instant {
+        let oldest_at = self.last.as_ref().unwrap_or(&sample).at;
         self.before = self.last.replace(sample);
+        oldest_at
     }
 
     /// Returns the oldest sample, unless a snapshot has replaced the table since.
@@ -241,18 +286,18 @@ impl Samples {
 }
 
 impl Sample {
-    fn mark(&self, name: &SequenceName) -> Option<Mark> {
-        *self.marks.get(name)?
+    fn get(&self, name: &SequenceName) -> Sampled {
+        Sampled::of(self.marks.get(name))
     }
 
     /// Returns a lookup function that scans forward instead of searching. The caller must pass
     /// names in ascending order.
-    fn marks_in_order(&self) -> impl FnMut(&SequenceName) -> Option<Mark> {
+    fn marks_in_order(&self) -> impl FnMut(&SequenceName) -> Sampled {
         let mut rest = self.marks.iter_from(Bound::Unbounded).peekable();
         move |name| {
             while rest.next_if(|(then, _)| *then < name).is_some() {}
-            rest.next_if(|(then, _)| *then == name)
-                .and_then(|(_, mark)| *mark)
+            let entry = rest.next_if(|(then, _)| *then == name);
+            Sampled::of(entry.map(|(_, mark)| mark))
         }
     }
 }
@@ -267,40 +312,44 @@ pub(crate) struct Rates {
 }
 
 impl Rates {
-    /// Returns the growth per second of one sequence's mark.
-    pub(crate) fn rate(&self, name: &SequenceName, sequence: &Sequence) -> f64 {
-        self.per_second(name, sequence, self.baseline.mark(name))
+    /// Returns the rate of one sequence, or `None` if it is new and its age is unknown.
+    pub(crate) fn rate(&self, name: &SequenceName, sequence: &Sequence) -> Option<UsageRate> {
+        self.rate_since(name, sequence, self.baseline.get(name))
     }
 
     /// Returns a faster rate lookup for a caller that iterates over a table in name order.
-    pub(crate) fn in_order(&self) -> impl FnMut(&SequenceName, &Sequence) -> f64 {
+    pub(crate) fn in_order(&self) -> impl FnMut(&SequenceName, &Sequence) -> Option<UsageRate> {
         let mut then = self.baseline.marks_in_order();
-        move |name, sequence| self.per_second(name, sequence, then(name))
+        move |name, sequence| self.rate_since(name, sequence, then(name))
     }
 
-    fn rise(&self, name: &SequenceName, sequence: &Sequence, then: Option<Mark>) -> u64 {
+    fn rise(&self, name: &SequenceName, sequence: &Sequence, then: Sampled) -> u64 {
         let now = self.skipped.net_growth(name, sequence).unwrap_or(0);
-        now.saturating_sub(then.map_or(0, |then| then.net_growth))
+        now.saturating_sub(then.mark().map_or(0, |then| then.net_growth))
     }
 
-    fn per_second(&self, name: &SequenceName, sequence: &Sequence, then: Option<Mark>) -> f64 {
+    fn rate_since(
+        &self,
+        name: &SequenceName,
+        sequence: &Sequence,
+        then: Sampled,
+    ) -> Option<UsageRate> {
         let rise = self.rise(name, sequence, then);
-        // After a large import, most sequences are new and idle. They need no lookup of their age.
-        if rise == 0 {
-            return 0.0;
-        }
-        let window = match then {
-            Some(_) => self.window,
-            None => self.window_since_creation(name),
-        };
-        float(rise) / window.as_secs_f64()
+        let over = |window: Duration| float(rise) / window.as_secs_f64();
+        Some(match then {
+            Sampled::Marked(_) => UsageRate::Ongoing(over(self.window)),
+            Sampled::Unmarked => UsageRate::Initial(over(self.window)),
+            // After a large import, most sequences are new and idle. Their age does not matter.
+            Sampled::Absent if rise == 0 => UsageRate::Initial(0.0),
+            Sampled::Absent => UsageRate::Initial(over(self.window_since_creation(name)?)),
+        })
     }
 
     /// Returns the part of the window in which the sequence has existed, but at least `WINDOW_MIN`.
-    fn window_since_creation(&self, name: &SequenceName) -> Duration {
-        let created = self.created.get(name).unwrap_or(self.baseline.at);
+    fn window_since_creation(&self, name: &SequenceName) -> Option<Duration> {
+        let created = self.created.get(name)?;
         let absent = created.saturating_duration_since(self.baseline.at);
-        self.window.saturating_sub(absent).max(WINDOW_MIN)
+        Some(self.window.saturating_sub(absent).max(WINDOW_MIN))
     }
 }
 
@@ -317,7 +366,7 @@ fn sample(at: Instant, table: &Table, skipped: &SkippedValues, last: Option<Samp
     let mut spikes = Vec::new();
     let marks = table.map(|name, sequence| {
         let net_growth = skipped.net_growth(name, &sequence)?;
-        let Some(then) = before.as_mut().and_then(|mark| mark(name)) else {
+        let Some(then) = before.as_mut().and_then(|sampled| sampled(name).mark()) else {
             return Some(Mark {
                 net_growth,
                 mean: 0.0,

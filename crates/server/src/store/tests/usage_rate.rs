@@ -9,7 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::fixture::*;
 use crate::store::Store;
-use crate::store::state_machine::usage_rate::{INTERVAL, MarkGrowth, RateTracker};
+use crate::store::state_machine::creation_times::CREATION_TIMES_MAX;
+use crate::store::state_machine::usage_rate::{INTERVAL, MarkGrowth, RateTracker, UsageRate};
 use crate::table::{Command, ImportPart, NamedSettings};
 
 /// Applies an advance of sequence `s`.
@@ -39,6 +40,11 @@ fn tracking(store: &Store) -> (RateTracker, tokio::task::JoinSet<()>) {
     let mut tracking = tokio::task::JoinSet::new();
     tracking.spawn(tracker.clone().run(async || ()));
     (tracker, tracking)
+}
+
+fn rate_of(store: &Store, tracker: &RateTracker, text: &str) -> Option<UsageRate> {
+    let sequence = store.tables.table().get(&name(text)).unwrap();
+    tracker.rates().unwrap().rate(&name(text), &sequence)
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,7 +184,8 @@ async fn ordered_rates_handle_skipped_and_new_names() {
     let mut rate = rates.in_order();
     let found = table.iter().skip(1).map(|(name, one)| rate(name, &one));
 
-    assert_eq!(found.collect::<Vec<_>>(), [2.0, 5.0]);
+    let expected = [UsageRate::Initial(2.0), UsageRate::Ongoing(5.0)];
+    assert_eq!(found.collect::<Vec<_>>(), expected.map(Some));
 }
 
 #[tokio::test(start_paused = true)]
@@ -191,8 +198,7 @@ async fn new_sequence_is_measured_over_its_own_age() {
     lease(&mut store, 3, "new", 40).await;
     lease(&mut store, 4, "old", 40).await;
     let rate = |text| {
-        let sequence = store.tables.table().get(&name(text)).unwrap();
-        let rate = tracker.rates().unwrap().rate(&name(text), &sequence);
+        let rate = rate_of(&store, &tracker, text).unwrap().per_second();
         format!("{rate:.2}")
     };
 
@@ -203,4 +209,56 @@ async fn new_sequence_is_measured_over_its_own_age() {
     assert_eq!(rate("new"), format!("{:.2}", 40.0 / 320.0));
     tokio::time::sleep(INTERVAL).await;
     assert_eq!(rate("new"), "0.00");
+}
+
+#[tokio::test(start_paused = true)]
+async fn rate_is_initial_until_the_oldest_sample_has_a_mark() {
+    let (_guard, mut store) = new_store();
+    create(&mut store, 1, "unused", 1).await;
+    create(&mut store, 2, "used", 1).await;
+    lease(&mut store, 3, "used", 1).await;
+    let (tracker, _tracking) = tracking(&store);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    create(&mut store, 4, "new", 1).await;
+
+    let mut indices = 5..;
+    for expected in [[false, false, true], [false, false, true], [true; 3]] {
+        let mut is_ongoing = Vec::new();
+        for text in ["new", "unused", "used"] {
+            lease(&mut store, indices.next().unwrap(), text, 100).await;
+            let rate = rate_of(&store, &tracker, text).unwrap();
+            assert!(rate.per_second() > 0.0, "{text}");
+            is_ongoing.push(matches!(rate, UsageRate::Ongoing(_)));
+        }
+        assert_eq!(is_ongoing, expected);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_sequences_beyond_the_limit_have_no_rate_but_count_for_a_restore() {
+    let (_guard, mut store) = new_store();
+    let (tracker, _tracking) = tracking(&store);
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let mut indices = 1..;
+    let mut index = || indices.next().unwrap();
+    for number in 1..CREATION_TIMES_MAX {
+        create(&mut store, index(), &format!("s{number}"), 1).await;
+    }
+    for text in ["last", "beyond"] {
+        create(&mut store, index(), text, 1).await;
+        lease(&mut store, index(), text, 40).await;
+    }
+
+    let measured = Some(UsageRate::Initial(40.0));
+    assert_eq!(rate_of(&store, &tracker, "last"), measured);
+    assert_eq!(rate_of(&store, &tracker, "beyond"), None);
+    let growth = tracker.growth(&store.tables.table());
+    assert_eq!(growth.by_name[&name("beyond")], 40);
+
+    tokio::time::sleep(INTERVAL * 2).await;
+    create(&mut store, index(), "later", 1).await;
+    lease(&mut store, index(), "later", 40).await;
+    assert_eq!(rate_of(&store, &tracker, "later"), measured);
+    assert!(rate_of(&store, &tracker, "beyond").is_some());
 }
