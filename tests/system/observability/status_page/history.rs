@@ -2,9 +2,12 @@
 //! a proxy.
 
 use highwater::chaos::ClusterSize;
+use serde_json::json;
 
 use crate::support::browser::{CAPTURE_PLOTS, GAP_MS, Page, is_charted, now_ms};
-use crate::support::cluster::{WAIT_TIMEOUT, program, send, start_cluster, three_nodes};
+use crate::support::cluster::{
+    WAIT_TIMEOUT, create_sequence, program, send, start_cluster, three_nodes,
+};
 use crate::support::node::wait_until;
 
 /// Waits until the node has polled the members after the time `at_ms`.
@@ -62,6 +65,59 @@ async fn short_freeze_leaves_events_at_the_other_nodes_and_a_gap_in_its_own_char
     page.wait_for("#health", |text| !text.is_empty()).await;
     page.reload_with(CAPTURE_PLOTS).await;
     assert!(!is_charted(&mut page, frozen_at + GAP_MS / 2).await);
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn charts_show_no_grants_from_before_a_freeze() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = three_nodes(directory.path()).await;
+    create_sequence(&cluster, "albums").await;
+    let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
+    let frozen = leader % 3 + 1;
+    let urls = [leader, frozen].map(|node| cluster.url(node).unwrap());
+    let mut page = Page::open(&urls[0]).await;
+    page.wait_for("#health", |text| text == "Healthy").await;
+    page.reload_with(CAPTURE_PLOTS).await;
+    wait_until("the chart shows the grants of both nodes", async || {
+        for url in &urls {
+            send(
+                "POST",
+                &format!("{url}/v1/sequences/albums/leases"),
+                "",
+                &[],
+            )
+            .await;
+        }
+        page.run("globalThis.plots?.[0]?.data[1].at(-1) > 1").await == true
+    })
+    .await;
+
+    cluster.freeze(frozen, WAIT_TIMEOUT).await.unwrap();
+    let frozen_at = now_ms(&mut page).await;
+    wait_for_sample_after(&mut page, &urls[0], frozen_at + 2 * GAP_MS).await;
+    let thawed_at = now_ms(&mut page).await;
+    cluster.thaw(frozen).unwrap();
+
+    // The grants and the lease latencies since the thaw.
+    let measured = format!(
+        "plots.slice(0, 2).flatMap(({{ data: [times, ...lines] }}) => \
+            lines.flatMap(line => line.filter((value, at) => value && times[at] * 1000 > {thawed_at})))"
+    );
+    for url in &urls {
+        wait_for_sample_after(&mut page, url, thawed_at + GAP_MS).await;
+    }
+    assert_eq!(page.run(&measured).await, json!([]), "the live charts");
+    for url in &urls {
+        let mut page = Page::open(url).await;
+        page.wait_for("#health", |text| !text.is_empty()).await;
+        page.reload_with(CAPTURE_PLOTS).await;
+        wait_until("the page draws its charts", async || {
+            page.run("globalThis.plots?.length").await == 3
+        })
+        .await;
+        assert_eq!(page.run(&measured).await, json!([]), "the history of {url}");
+    }
 }
 
 #[tokio::test]

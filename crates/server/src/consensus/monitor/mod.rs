@@ -37,12 +37,13 @@ use tokio::sync::Notify;
 use self::election_age::WonElection;
 use self::last_known::LastKnown;
 use self::peer_connections::FailedConnections;
+use self::peer_rates::PolledRates;
 use self::stalls::PolledStall;
 use super::handle::RaftHandle;
 use super::read::limiter::ReadLimiter;
 use crate::store::{Disk, LogSize};
 use crate::table::FeatureLevel;
-use crate::telemetry::metrics::{LoadHistory, LoadSampler, RequestRates};
+use crate::telemetry::metrics::{LoadHistory, LoadSampler};
 use crate::telemetry::warnings::Warning;
 use crate::types::NodeId;
 
@@ -64,7 +65,7 @@ pub(crate) struct Monitor {
     /// The warnings that the other members reported in the latest poll.
     peer_warnings: Mutex<BTreeMap<NodeId, Vec<Warning>>>,
     /// The rates that the other members reported in the latest poll.
-    peer_rates: Mutex<BTreeMap<NodeId, RequestRates>>,
+    peer_rates: Mutex<BTreeMap<NodeId, PolledRates>>,
     /// The last election that this node has won since it started.
     won_election: Mutex<Option<WonElection>>,
     pub(crate) history: LoadHistory,

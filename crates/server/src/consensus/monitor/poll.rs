@@ -30,6 +30,7 @@ impl Monitor {
         let mut logged = Availability::new();
         loop {
             sleep(INTERVAL).await;
+            let started = Instant::now();
             let (view, samples) = self.measure_members().await;
             self.record_latency(&samples);
             self.last_known().record_poll(&view);
@@ -46,7 +47,7 @@ impl Monitor {
                 self.check_stall(&view, deadline),
                 self.check_connections(&view, deadline),
                 self.collect_warnings(&view, deadline),
-                self.collect_rates(&view, deadline),
+                self.collect_rates(&view, started, deadline),
             )
             .await;
         }

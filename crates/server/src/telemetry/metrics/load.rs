@@ -1,7 +1,7 @@
 //! The node's load over the last few seconds, as shown in the cluster status.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
@@ -14,8 +14,8 @@ use super::{Metrics, RequestRates};
 
 /// How often the counters are sampled.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Number of samples kept. Rates cover the time between the first and the last.
-const SAMPLES: usize = 6;
+/// The age at which a sample expires. Rates cover the time between the first and the last sample.
+const RETENTION: Duration = Duration::from_secs(6);
 
 /// A summary of a node's recent load. It is sent to peers, so changing a field's order or type
 /// requires a new protocol version.
@@ -70,11 +70,7 @@ impl LoadSampler {
         loop {
             ticks.tick().await;
             let sample = self.sample();
-            let mut samples = self.samples.lock().ignore_poison();
-            samples.push_back(sample);
-            if samples.len() > SAMPLES {
-                samples.pop_front();
-            }
+            self.recent_samples().push_back(sample);
         }
     }
 
@@ -85,7 +81,7 @@ impl LoadSampler {
             ..Load::default()
         };
         let rates = self.rates();
-        let samples = self.samples.lock().ignore_poison();
+        let samples = self.recent_samples();
         let (Some(first), Some(last)) = (samples.front(), samples.back()) else {
             return idle;
         };
@@ -103,11 +99,19 @@ impl LoadSampler {
 
     /// Returns the recent rates. They are 0 during the first second.
     pub(crate) fn rates(&self) -> RequestRates {
-        let samples = self.samples.lock().ignore_poison();
+        let samples = self.recent_samples();
         let (Some(first), Some(last)) = (samples.front(), samples.back()) else {
             return RequestRates::default();
         };
         RequestRates::between(first.totals, last.totals, last.at - first.at)
+    }
+
+    /// Returns the samples that have not expired. A reader checks their age too, because it can run
+    /// before the next sample when a frozen node continues.
+    fn recent_samples(&self) -> MutexGuard<'_, VecDeque<Sample>> {
+        let mut samples = self.samples.lock().ignore_poison();
+        samples.retain(|sample| sample.at.elapsed() < RETENTION);
+        samples
     }
 
     fn sample(&self) -> Sample {
@@ -148,7 +152,7 @@ mod tests {
         assert_eq!(sampler.rates().lease_errors.rounded(), 0);
         assert_eq!((load.p50_us, load.sync_us), (Some(200), None));
 
-        for _ in 0..SAMPLES {
+        for _ in 0..RETENTION.as_secs() {
             tokio::time::advance(INTERVAL).await;
             poll_until_blocked(sampling.as_mut()).await;
         }
@@ -156,5 +160,27 @@ mod tests {
             (sampler.load().grants_per_second, sampler.load().p99_us),
             (0, None)
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn load_from_before_a_freeze_is_not_reported() {
+        let metrics = Metrics::default();
+        let sampler = LoadSampler::new(metrics.clone());
+        let mut sampling = pin!(sampler.clone().run());
+        for _ in 0..3 {
+            poll_until_blocked(sampling.as_mut()).await;
+            metrics.leases.granted(500, 500, Duration::from_millis(1));
+            tokio::time::advance(INTERVAL).await;
+        }
+        assert_eq!(sampler.load().grants_per_second, 500);
+
+        tokio::time::advance(Duration::from_secs(30)).await;
+
+        for _ in 0..3 {
+            assert_eq!(sampler.rates(), RequestRates::default());
+            assert_eq!(sampler.load().p99_us, None);
+            poll_until_blocked(sampling.as_mut()).await;
+            tokio::time::advance(INTERVAL).await;
+        }
     }
 }
