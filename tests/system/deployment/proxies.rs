@@ -4,6 +4,7 @@
 
 mod frozen_node;
 mod page_history;
+mod page_notices;
 
 use std::cell::Cell;
 use std::fs;

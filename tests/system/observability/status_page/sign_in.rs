@@ -58,6 +58,24 @@ async fn sign_in(page: &mut Page, token: &str) {
 
 #[tokio::test]
 #[ignore = "needs Chromium: run scripts/test-release"]
+async fn button_does_not_cover_the_focus_ring_of_the_token_field() {
+    let directory = tempfile::tempdir().unwrap();
+    let (cluster, _) = start_cluster(directory.path()).await;
+    let mut page = Page::open(&cluster.urls()[0]).await;
+    page.wait_for("#token-form", |text| text.contains("requires a token"))
+        .await;
+
+    // The ring ends 4 px outside the field.
+    let is_covered = "(([field, button]) => button.top < field.bottom + 4 && button.left < field.right + 4) \
+        (['#token', '#token-form button'].map(it => document.querySelector(it).getBoundingClientRect()))";
+    for width in [1280, 375, 320] {
+        page.set_width(width).await;
+        assert_eq!(page.run(is_covered).await, false, "at {width} px");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
 async fn page_requires_token_and_keeps_it_only_in_tab() {
     let directory = tempfile::tempdir().unwrap();
     let (cluster, admin) = start_cluster(directory.path()).await;

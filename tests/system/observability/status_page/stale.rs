@@ -3,7 +3,7 @@
 use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
 use serde_json::json;
 
-use crate::support::browser::{Page, wait_until_stale};
+use crate::support::browser::{GAP_MS, Page, now_ms, wait_until_stale};
 use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, program, start_cluster, three_nodes};
 use crate::support::node::wait_until;
 
@@ -78,6 +78,24 @@ async fn only_a_repeated_timeout_makes_the_page_stale() {
     page.wait_for("#health", |text| text == "Healthy").await;
 }
 
+// HAProxy returns 504 for a request that it has sent to a node before that node's checks failed.
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn one_timeout_of_a_proxy_does_not_make_the_page_stale() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = start_cluster(directory.path(), ClusterSize::One, program(), &[]).await;
+    let mut page = Page::open(&cluster.url(1).unwrap()).await;
+    page.wait_for("#health", |text| text == "Healthy").await;
+    record_changes(&mut page).await;
+
+    let time_out_once = "{ const real = fetch; let timeouts = 1; requests = 0; fetch = async (url, options) => \
+        url.endsWith('/v1/cluster') && timeouts-- > 0 ? new Response('', { status: 504 }) : real(url, options); }";
+    page.run(time_out_once).await;
+
+    wait_for_requests(&mut page, 3).await;
+    assert_eq!(page.run("[...shown]").await, json!(["Healthy|"]));
+}
+
 #[tokio::test]
 #[ignore = "needs Chromium: run scripts/test-release"]
 async fn failed_list_makes_only_the_sequences_stale() {
@@ -97,6 +115,32 @@ async fn failed_list_makes_only_the_sequences_stale() {
         "Cannot list the sequences: too busy."
     );
     assert_eq!(page.text("#health").await, "Healthy");
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium: run scripts/test-release"]
+async fn notices_of_an_outage_end_with_the_first_fresh_status() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = start_cluster(directory.path(), ClusterSize::One, program(), &[]).await;
+    let mut page = Page::open(&cluster.url(1).unwrap()).await;
+    page.wait_for("#end .answer", |text| text == "No sequences")
+        .await;
+    let fail = "{ online = fetch; fetch = async () => new Response('', { status: 502 }); }";
+    page.run(fail).await;
+    wait_until_stale(&mut page).await;
+    let down_at = now_ms(&mut page).await;
+    wait_until("the charts need the node's history", async || {
+        now_ms(&mut page).await > down_at + GAP_MS
+    })
+    .await;
+
+    // The requests for the history and the list never end.
+    let only_status = "{ fetch = (url, options) => \
+        url.endsWith('/v1/cluster') ? online(url, options) : new Promise(() => {}); }";
+    page.run(only_status).await;
+
+    page.wait_for("#health", |text| text == "Healthy").await;
+    assert_eq!(page.text("#trouble").await, "");
 }
 
 const LINKS: &str = "[...document.querySelectorAll('#members a')].map(link => link.href)";

@@ -2,6 +2,8 @@
 
 // A node that has not answered by then does not.
 const ANSWER_TIME_MAX = 5_000;
+// The proxies in the manual wait 7 seconds for a frozen node before they give up on it.
+const PROXY_ANSWER_TIME_MAX = 10_000;
 // A picture of another member's page either comes soon, or that member is no better.
 const PICTURE_TIME_MAX = 3_000;
 // A node sends these statuses only with a problem document.
@@ -11,6 +13,13 @@ export const PREFIX = location.pathname.replace(/\/+$/, "");
 // The browser forgets what is kept here with this tab, and shows it to this address only.
 // Clusters behind one proxy share an origin, so each prefix has its own token.
 const TOKEN = `highwater-token${PREFIX}`;
+// The ids of the nodes that have responded at this address.
+const responders = new Set();
+
+// Returns whether only one node can be behind this address. A proxy may choose another node for each request.
+export function isOneNode() {
+    return !PREFIX && responders.size <= 1;
+}
 
 // The node answered, and refused.
 export class Refused extends Error {
@@ -30,9 +39,10 @@ export function hasToken() {
 }
 
 // Retries once if there is no response, because one slow or lost response does not show a failure.
+// A proxy reports a missing response as 504.
 export async function ask(path) {
-    const attempt = async () => (await request(path, AbortSignal.timeout(ANSWER_TIME_MAX))).json();
-    return attempt().catch((error) => error instanceof Refused ? Promise.reject(error) : attempt());
+    const attempt = async () => (await request(path, AbortSignal.timeout(isOneNode() ? ANSWER_TIME_MAX : PROXY_ANSWER_TIME_MAX))).json();
+    return attempt().catch((error) => error instanceof Refused && error.status !== 504 ? Promise.reject(error) : attempt());
 }
 
 // Yields each of a node's events with the id of that node, until it ends the stream. EventSource could not show a token.
@@ -68,6 +78,9 @@ async function request(path, signal) {
     }
     const headers = token ? { Authorization: `Bearer ${token}` } : {};
     const answer = await fetch(`.${path}`, { headers, cache: "no-store", signal });
+    if (answer.headers.has("Highwater-Node")) {
+        responders.add(answer.headers.get("Highwater-Node"));
+    }
     if (!answer.ok) {
         throw new Refused(answer.status, await answer.json().catch(() => ({})));
     }

@@ -1,7 +1,7 @@
 // The status page: looks at the cluster through the node that it came from, and goes on with another one when that is gone.
 
 import { STEP_SECONDS_MAX, charts, withRates } from "./charts.js";
-import { PREFIX, Refused, ask, events, firstThere, hasToken, keepToken, linkTo, pageOf } from "./node.js";
+import { PREFIX, Refused, ask, events, firstThere, hasToken, isOneNode, keepToken, linkTo, pageOf } from "./node.js";
 import * as summary from "./summary.js";
 import { ROWS_MAX, byEnd, showEvent, showMembers, showSequences, startEvents } from "./tables.js";
 import { moment } from "./words.js";
@@ -111,8 +111,17 @@ async function look() {
     seen.samples ??= await recordedSamples();
     const previousAt = seen.clusterAt;
     const cluster = await ask("/v1/cluster");
+    // A list that has failed need not wait for its interval.
+    if (seen.isStale || troubles.get(list)) {
+        nudge(list);
+    }
+    // Its error from an outage says nothing about the present.
+    if (seen.isStale) {
+        troubles.delete(list);
+    }
     const ratesOf = ({ id }) => cluster.rates?.find(({ node }) => node === id);
     showCluster({ ...cluster, members: cluster.members.map((member) => withRates({ ...member, ...ratesOf(member) })) });
+    say(look, "");
     const { members, node } = seen.cluster;
     const gone = members.find((member) => `${member.id}` === switchedFrom && summary.isUnreachable(member, seen.cluster));
     if (!gone) {
@@ -165,6 +174,7 @@ async function list() {
     const isMatch = ({ sequence }) => sequence === begin;
     showSequences(found.sequences.sort((one, other) => isMatch(other) - isMatch(one)));
     find("#more").textContent = more(found, found.sequences.some(isMatch));
+    say(list, "");
 }
 
 // Returns the first page of the matching sequences, sorted. If more match, it adds those that the node ranks
@@ -208,23 +218,23 @@ async function watch() {
         if (!record.events.has(event.id)) {
             record.events.set(event.id, event);
             showEvent(event);
-            nudge();
+            nudge(look);
         }
     }
 }
 
+// The function that ends the current pause of each repeated request.
+const pauses = new Map();
 // Asks at once, once what is being asked is answered.
-let nudge = () => {};
+const nudge = (work) => pauses.get(work)();
 
 async function every(interval, work, failed) {
     for (;;) {
         const pause = new Promise((next) => {
             setTimeout(next, interval);
-            if (work === look) {
-                nudge = next;
-            }
+            pauses.set(work, next);
         });
-        await work().then(() => say(work, ""), failed);
+        await work().catch(failed);
         await pause;
     }
 }
@@ -248,7 +258,7 @@ async function lookFailed(error) {
         find("#token").focus();
     }
     showState("#token-rejected", "bad", needsToken && hasToken() ? summary.sentence(error) : "");
-    const cause = error instanceof Refused ? summary.sentence(error) : silence();
+    const cause = error instanceof Refused ? summary.sentence(error) : silence(error);
     say(look, [switched(), needsToken ? "" : cause].filter(Boolean).join(" "));
     if (!(error instanceof Refused) && !PREFIX && seen.cluster) {
         await goOn();
@@ -256,9 +266,13 @@ async function lookFailed(error) {
 }
 
 // Names only the address that has failed, because the other nodes may be running out of this browser's reach.
-function silence() {
-    if (PREFIX) {
+function silence(error) {
+    // A proxy that is waiting for a node causes a timeout too.
+    if (PREFIX && error.name !== "TimeoutError") {
         return "The proxy is not responding.";
+    }
+    if (!isOneNode()) {
+        return "The status request got no response.";
     }
     return seen.cluster ? `Node ${seen.cluster.node} is not responding.` : "This node is not responding.";
 }
@@ -273,7 +287,9 @@ async function goOn() {
     const others = members.filter(({ id }) => id !== node);
     const next = await firstThere(others.map((member) => pageOf(member, members, node)).filter(Boolean)).catch(() => null);
     if (next) {
-        state.set("from", node);
+        if (isOneNode()) {
+            state.set("from", node);
+        }
         next.hash = state;
         location.replace(next);
     }
