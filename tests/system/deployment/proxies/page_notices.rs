@@ -33,7 +33,7 @@ async fn open(url: &str) -> Page {
 #[ignore = "needs nginx and Chromium: run scripts/test-release"]
 async fn page_waits_until_nginx_skips_a_frozen_node() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = start_cluster(directory.path(), ClusterSize::Three, &SETTINGS).await;
+    let mut cluster = start_cluster(directory.path(), ClusterSize::Three, &SETTINGS).await;
     let frozen = cluster.leader(WAIT_TIMEOUT).await.unwrap() % 3 + 1;
     // The weight makes nginx send the next status request to that node.
     let url = cluster.url(frozen).unwrap();

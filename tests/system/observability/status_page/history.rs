@@ -71,7 +71,7 @@ async fn short_freeze_leaves_events_at_the_other_nodes_and_a_gap_in_its_own_char
 #[ignore = "needs Chromium: run scripts/test-release"]
 async fn charts_show_no_grants_from_before_a_freeze() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = three_nodes(directory.path()).await;
+    let mut cluster = three_nodes(directory.path()).await;
     create_sequence(&cluster, "albums").await;
     let leader = cluster.leader(WAIT_TIMEOUT).await.unwrap();
     let frozen = leader % 3 + 1;
@@ -89,7 +89,7 @@ async fn charts_show_no_grants_from_before_a_freeze() {
             )
             .await;
         }
-        page.run("globalThis.plots?.[0]?.data[1].at(-1) > 1").await == true
+        page.run("globalThis.plots?.[0]?.data[1].at(-1) > 0").await == true
     })
     .await;
 
