@@ -217,7 +217,7 @@ pub struct SequenceBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ids_per_second: Option<f64>,
     /// The estimated number of seconds until the sequence is exhausted at the current rate. Omitted
-    /// if the rate is 0 or unknown.
+    /// if the rate is 0 or unknown, and for 5 to 10 minutes after a counter's first grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exhausted_in_seconds: Option<u64>,
     /// Whether the sequence is retired.
