@@ -81,6 +81,16 @@ class StartedShards(BandedShards):
                 with self.assertRaisesRegex(psycopg.Error, "the argument of currval is null"):
                     app.execute("SELECT currval(pg_get_serial_sequence('photos', 'id'))")
 
+    def test_convert_reports_and_replaces_the_released_currval(self):
+        shards = self.clone_shards()
+
+        preview = self.call("postgres", "convert", *shards, "--dry-run")
+        self.convert(*shards)
+
+        self.assertIn({"kind": "install_function", "subject": "public.currval(text)"}, preview["other_changes"])
+        self.assert_fails_with("22004", shards[0], "SELECT currval(pg_get_serial_sequence('photos', 'id'))")
+        self.assertEqual(self.call("postgres", "convert", *shards, "--dry-run")["other_changes"], [])
+
     def test_uninstall_drops_the_released_currval(self):
         shards = self.clone_shards()
         functions = "SELECT to_regprocedure('public.currval(text)') IS NOT NULL"
