@@ -182,7 +182,7 @@ async fn late_response_for_an_earlier_filter_is_ignored() {
         fetch = async (url, options) => { const response = await real(url, options); \
             if (!url.endsWith('prefix=a')) return response; \
             const body = await response.json(); \
-            return { ok: true, json: () => new Promise(resolve => held.push(() => resolve(body))) }; }; \
+            return { ok: true, headers: response.headers, json: () => new Promise(resolve => held.push(() => resolve(body))) }; }; \
         type = text => { const filter = document.querySelector('#find'); filter.value = text; \
             filter.dispatchEvent(new Event('input')); }; \
         type('a'); }";
