@@ -26,6 +26,8 @@ pub(crate) struct Peers {
     unlisted: BTreeMap<String, String>,
     /// Whether a recorded shard is forgotten, or another database has replaced it.
     pub(crate) has_lost_shard: bool,
+    /// Whether each recorded shard that is not listed has a copy that is.
+    pub(crate) has_copy_of_each_missing: bool,
     /// The addresses of the recorded shards that this run forgets.
     pub(crate) forgotten: BTreeSet<String>,
     /// Whether the operator has confirmed the list, as a whole or by correcting a record.
@@ -73,7 +75,11 @@ impl Peers {
         let recorded: BTreeSet<_> = surveys.iter().flat_map(recorded_addresses).collect();
         let (known, unknown): (Vec<_>, Vec<_>) =
             (wanted.forgotten.iter().cloned()).partition(|address| recorded.contains(address));
+        let copies = surveys.iter().filter(|it| !it.is_original);
+        let copied = copies.filter_map(|it| Some(&it.records.shard.as_ref()?.id));
+        let copied = BTreeSet::from_iter(copied);
         Ok(Self {
+            has_copy_of_each_missing: unlisted.keys().all(|id| copied.contains(id)),
             has_lost_shard: unlisted.len() < recorded_count || surveys.iter().any(is_restored),
             forgotten,
             is_confirmed: wanted.forgets_unlisted || !known.is_empty(),

@@ -43,17 +43,17 @@ pub(super) async fn obstacles(
 
 /// Returns whether a shard that is not listed may hold ids of the sequence that this part stores.
 fn may_omit_shard(comparison: &Comparison<'_>, decision: &Decision, part: &Part<'_>) -> bool {
-    let has_missing_peer = comparison.peers.missing().next().is_some();
-    // A staging copy records the shards of production, which lease from another cluster. A database
-    // in which `convert` has run may instead be a shard that has missed a recovery.
+    let peers = &comparison.peers;
+    // Staging copies record the shards of production, which lease from another cluster. A shard that
+    // has missed a recovery also records another cluster, but it comes without copies of the others.
     if part.is_detached_from_another(&comparison.cluster) {
-        return has_missing_peer && part.survey.is_original;
+        return !peers.has_copy_of_each_missing;
     }
-    if has_missing_peer {
+    if peers.missing().next().is_some() {
         return true;
     }
     // Only the operator knows whether the shards that no record names still exist.
-    decision.has_unknown_shards && !comparison.peers.is_confirmed
+    decision.has_unknown_shards && !peers.is_confirmed
 }
 
 fn obstacle(name: &str, id: u64) -> Finding {

@@ -140,7 +140,7 @@ class DetachedShards(Refusals):
         self.cluster.postgres("detach", copy, "--yes")
 
     def test_copies_join_the_staging_cluster_after_each_refresh(self):
-        for count in (1, 2):
+        for count, *options in [(2,), (1, "--forget", "unlisted")]:
             with self.subTest(copies=count):
                 staging = ListeningCluster(self, size=1)
                 copies = [Database(self, "SELECT") for _ in range(count)]
@@ -149,7 +149,7 @@ class DetachedShards(Refusals):
                     for copy, shard in zip(copies, self.shards):
                         self.refresh(copy, shard)
 
-                    staging.convert(*copies)
+                    staging.convert(*copies, *options)
 
                     self.assert_shared(*(copy.insert() for copy in copies), above=max(stored))
 
@@ -184,3 +184,17 @@ class DetachedShards(Refusals):
 
         self.convert(*self.shards)
         self.assert_shared(*(shard.insert() for shard in self.shards))
+
+    def test_dump_from_before_a_recovery_is_refused_alone(self):
+        gone, other = self.shards
+        gone.insert()
+        restored = Database(self, "SELECT")
+        self.refresh(restored, gone)
+        self.cluster = ListeningCluster(self, size=1)
+        other.run("DROP SERVER highwater CASCADE", "postgres")
+        self.convert(other, "--forget", gone, "--margin", MARGIN)
+
+        self.assert_refused(restored)
+
+        self.convert(restored, other)
+        self.assert_shared(restored.insert(), other.insert())
