@@ -7,9 +7,11 @@
 {overloads}, objects AS MATERIALIZED (
     SELECT pg_describe_object(classid, objid, 0) AS object, classid, relation, body, source, is_bound,
         -- A name is resolved at each call, normally through the function's own path or in the object's schema.
-        coalesce(string_to_array(substring(setting FROM '=(.*)'), ', '), '{}') || n.oid::regnamespace::text AS path
+        coalesce(own_path, '{}') || n.oid::regnamespace::text AS path,
+        own_path IS NULL OR own_path && ARRAY(SELECT pronamespace::regnamespace::text FROM overloads) AS finds_overload
     FROM ({stored_code}) AS code
     LEFT JOIN unnest(settings) AS setting ON setting ^@ 'search_path='
+    CROSS JOIN string_to_array(substring(setting FROM '=(.*)'), ', ') AS own_path
     JOIN pg_namespace n ON n.oid = coalesce(schema, (SELECT relnamespace FROM pg_class WHERE oid = relation)) AND nspname !~ '^pg_'
     WHERE objid = ANY ($1::oid[])
 ), lookups AS MATERIALIZED (
@@ -17,15 +19,18 @@
     SELECT object, path, triggered_table, found[2] AS table_argument, found[3] AS column_name
     FROM objects,
         LATERAL (VALUES (source, NULL), (CASE WHEN classid = 'pg_trigger'::regclass THEN body END, relation)) AS texts (code, triggered_table),
-        regexp_matches(regexp_replace(code, $re$--[^\n]*|/\*([^*]|\*+[^*/])*\*+/$re$, '', 'g'), $re$(
+        regexp_matches(regexp_replace(code, $re$('[^']*')|--[^\n]*|/\*(?:[^*]|\*+[^*/])*\*+/$re$, '\1', 'g'), $re$(
             (?:\mcoalesce \s* \( \s*)? (?:pg_catalog\.)? \mcurrval \s* \( (?:[\s(]|cast)*
             (?:pg_catalog\.)? pg_get_serial_sequence \s* \( ((?:[^(),] | \([^()]*\))*) , \s* '+ ([^']+) '+
             (?:[\s)] | ::[\w.]+ | as\s+[\w.]+)* (?:, \s* (?:pg_catalog\.)? lastval)?
-        )$re$, 'gix') AS found
-    -- Such a call already falls back on lastval.
-    WHERE found[1] !~* '^coalesce.*lastval$'
-        -- A user's own currval(text) may accept null.
-        AND (found[1] ~* 'pg_catalog\.currval|regclass' OR NOT EXISTS (SELECT FROM overloads WHERE NOT is_installed))
+        )$re$, 'gix') AS found,
+        LATERAL (SELECT finds_overload AND found[1] !~* 'pg_catalog\.currval|regclass') AS call (reaches_overload)
+    WHERE CASE
+        -- Highwater's currval(text) fails for null, but a user's own may accept it.
+        WHEN reaches_overload THEN NOT EXISTS (SELECT FROM overloads WHERE NOT is_installed)
+        -- PostgreSQL's function returns null, which is harmless if the code falls back on lastval.
+        ELSE found[1] !~* '^coalesce.*lastval$'
+    END
 ), tables (object, relation, column_name) AS (
     SELECT object, triggered_table, column_name FROM lookups
     WHERE triggered_table IS NOT NULL AND table_argument ~* '\mtg_(table_name|relname|relid)\M'

@@ -55,6 +55,7 @@ HARMLESS_CODE = [
     "CREATE VIEW no_identifier AS SELECT currval(pg_get_serial_sequence('1 2', 'id')) AS a, pg_catalog.currval(''::text) AS b",
     FUNCTION.format("own_path", "SET search_path = archive, public", f"RETURN {LOOKUP}"),
     FUNCTION.format("comments", "", f"-- {LOOKUP}\n RETURN lastval() /* {LOOKUP} */"),
+    FUNCTION.format("fallback_without_path", "SET search_path = ''", f"RETURN coalesce({QUALIFIED_LOOKUP}, lastval())"),
     FUNCTION.format("reset", "", "RETURN setval(pg_get_serial_sequence('photos', 'id'), 1)"),
     FUNCTION.format("late_anyway", "", "RETURN currval('temporary')"),
     TRIGGER.format(TRIGGER_LOOKUP, "invoices"),
@@ -260,13 +261,17 @@ class StoredCode(Shards):
         self.assertNotIn("warning", self.check(shard))
 
     def test_lookup_passes_with_a_native_key_or_the_users_own_function(self):
-        for more, *options in [("", "--native"), ("CREATE FUNCTION currval(text) RETURNS bigint RETURN lastval()",)]:
-            self.setUp()
-            shard = self.converted(more, *options)
+        native = self.converted("", "--native")
+        self.define(native, PARSED_CODE | TEXT_CODE, QUALIFIED_LOOKUP)
+        self.check(native)
+        self.setUp()
+        shard = self.converted("CREATE FUNCTION currval(text) RETURNS bigint RETURN lastval()")
 
-            self.define(shard, PARSED_CODE | TEXT_CODE, QUALIFIED_LOOKUP)
+        self.define(shard, PARSED_CODE | TEXT_CODE, QUALIFIED_LOOKUP)
 
-            self.check(shard)
+        # That function's path hides the user's own.
+        self.assert_names(self.problems(shard), ["function public.empty_path"])
+        self.assertIsNone(shard.value("SELECT empty_path()"))
 
     def test_convert_refuses_each_kind_of_object_until_it_is_native(self):
         shard = self.shard(f"{LIKES}; {INVOICES}")
@@ -306,6 +311,16 @@ class StoredCode(Shards):
             ),
             1,
         )
+
+    def test_check_names_a_fallback_that_is_not_reached_and_a_call_after_dashes_in_a_string(self):
+        shard = self.converted()
+        shard.run(FUNCTION.format("fallback", "", f"RETURN coalesce({LOOKUP}, lastval())"))
+        shard.run(FUNCTION.format("dashes", "SET search_path = ''", f"RETURN length('--' || {QUALIFIED_LOOKUP})"))
+
+        self.assert_names(self.problems(shard), ["function public.fallback", "function public.dashes"])
+
+        self.assert_fails(shard, "SELECT fallback()")
+        self.assertIsNone(shard.value("SELECT dashes()"))
 
     def test_trigger_and_dynamic_statement_work_after_the_hinted_conversion(self):
         shard = self.converted()
