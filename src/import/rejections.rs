@@ -26,6 +26,9 @@ pub(super) fn find(
     if found.is_none() && mark.lacks_definition() {
         return Some(cannot_create(mark, commands, run));
     }
+    if let Some(problem) = found.and_then(|found| outgrown_by_row(mark, found, commands, run)) {
+        return Some(problem);
+    }
     let days = excessive_lead_ms(mark, found, now_ms)? / DAY_MS;
     let unit = if days == 1 { "day" } else { "days" };
     Some(local_problem(
@@ -64,6 +67,38 @@ fn cannot_create(mark: &Mark, commands: &ShellCommands, run: Run) -> Problem {
             mark.sequence
         ),
     )
+}
+
+/// Rejects the entry of a table whose only row has passed a sequence that may continue that row, as in
+/// the final dump after a first import of the row's number.
+fn outgrown_by_row(
+    mark: &Mark,
+    found: &SequenceBody,
+    commands: &ShellCommands,
+    run: Run,
+) -> Option<Problem> {
+    let Origin::TableWithRow { counter, .. } = mark.origin else {
+        return None;
+    };
+    let high = found.high.map(value).filter(|_| !found.retired)?;
+    // The sequence continues the table's ids.
+    if high <= mark.at_least() {
+        return None;
+    }
+    // The sequence covers both numbers.
+    if high >= counter {
+        return None;
+    }
+    let name = &mark.sequence;
+    let import_row = commands.import(name, counter, value(found.max_value), run);
+    Some(local_problem(
+        ProblemCode::SequenceExists,
+        format!("the table's only row has the number {counter}, which is above the mark {high}"),
+        &format!(
+            "if clients increment that number without WHERE, run `{import_row}`; otherwise add \
+             --skip {name}"
+        ),
+    ))
 }
 
 /// Returns the lead that the entry would give a time-based sequence, if it is above the limit.

@@ -312,6 +312,28 @@ async fn hints_for_a_table_with_one_counter_row_import_either_number() {
 }
 
 #[tokio::test]
+async fn final_dump_fails_if_its_only_row_has_passed_the_imported_number() {
+    let node = Fixture::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let dump = |name| table_dump(name, "`last_number` int", "(1,9000)");
+    let import_mark = |name, mark| {
+        let list = format!("sequence,at_least,column\n{name},{mark},int");
+        node.run("sequence import -", &list, 0);
+    };
+    for (name, mark) in [("earlier_ids", 5), ("ids", 10), ("row", 9_000)] {
+        import_mark(name, mark);
+        node.run("sequence import -", &dump(name), 0);
+    }
+    import_mark("earlier_row", 5_000);
+
+    let errors = node.run("sequence import -", &dump("earlier_row"), 4).err;
+
+    run(directory.path(), "", errors.split('`').nth(1).unwrap());
+    node.run("sequence import -", &dump("earlier_row"), 0);
+    assert_eq!(node.next("earlier_row"), 9_001);
+}
+
+#[tokio::test]
 async fn mark_that_ends_in_zeros_is_raised_unless_it_is_known_to_be_exact() {
     const CUT: u64 = 72_157_623_227_190_400;
     let node = Fixture::start().await;
