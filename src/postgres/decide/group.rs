@@ -136,10 +136,14 @@ impl<'a> Part<'a> {
         self.shard().setup.has_stand_in && !self.survey.has_own_range()
     }
 
-    /// Returns whether this is a detached copy of a shard that leases from another cluster than this one.
-    pub(crate) fn is_detached_from_another(&self, cluster: &str) -> bool {
-        let recorded = self.record.and_then(|record| record.cluster.as_ref());
-        self.is_detached() && recorded.is_some_and(|it| it != cluster)
+    /// Returns whether this is a detached copy of another cluster's shard, from whose record this
+    /// cluster's sequence may have been created. Such a sequence has the recorded `start`.
+    pub(crate) fn may_be_staging_copy(&self, cluster: &str, start: u64) -> bool {
+        let Some(record) = self.record.filter(|_| self.is_detached()) else {
+            return false;
+        };
+        let is_from_another = record.cluster.as_ref().is_some_and(|it| it != cluster);
+        is_from_another && record.settings.is_some_and(|it| it.start == start)
     }
 
     pub(crate) fn recorded_mark(&self) -> Option<u64> {

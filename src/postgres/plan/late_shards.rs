@@ -46,7 +46,7 @@ fn may_omit_shard(comparison: &Comparison<'_>, decision: &Decision, part: &Part<
     let peers = &comparison.peers;
     // Staging copies record the shards of production, which lease from another cluster. A shard that
     // has missed a recovery also records another cluster, but it comes without copies of the others.
-    if part.is_detached_from_another(&comparison.cluster) {
+    if part.may_be_staging_copy(&comparison.cluster, decision.settings.start) {
         return !peers.has_copy_of_each_missing;
     }
     if peers.missing().next().is_some() {

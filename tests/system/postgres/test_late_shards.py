@@ -153,6 +153,22 @@ class DetachedShards(Refusals):
 
                     self.assert_shared(*(copy.insert() for copy in copies), above=max(stored))
 
+    def test_copies_are_refused_without_the_shards_that_their_new_cluster_already_has(self):
+        copies = [Database(self, "SELECT") for _ in self.shards]
+        for copy, shard in zip(copies, self.shards):
+            shard.run("INSERT INTO photos SELECT FROM generate_series(1, 100)")
+            self.refresh(copy, shard)
+        self.cluster = ListeningCluster(self, size=1)
+        existing = self.shard(counted_to(50, first_id=1))
+        self.convert(existing)
+
+        obstacle, *_ = self.obstacles(*copies)
+
+        self.assertIn(REFUSAL, obstacle["what"])
+        self.convert(existing, *copies, *hinted_option(obstacle["hint"], "--forget"))
+        stored = max(copy.value("SELECT max(id) FROM photos") for copy in copies)
+        self.assert_shared(*(shard.insert() for shard in [existing, *copies]), above=stored)
+
     def test_copies_are_refused_by_the_cluster_of_their_originals(self):
         copies = [Database(self, "SELECT") for _ in self.shards]
         self.shards[0].insert()
