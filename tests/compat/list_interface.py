@@ -438,15 +438,6 @@ def shards(highwater: Highwater) -> Facts:
             yield from run_command(highwater, command, **server.variables, **node, PGDATABASE="shard")
 
 
-def connect_to_first_node(highwater: Highwater) -> str:
-    """Waits until the node of `running_node` is ready, points later commands at it, and returns its URL."""
-    ready = json.loads(wait_until("the node listens", lambda: highwater.read("node-1/ready.json")))
-    url = f"https://{ready['api']}"
-    highwater.env |= {"HIGHWATER_URL": url, "HIGHWATER_TOKEN_FILE": "admin.token", "HIGHWATER_CA_CERT": "ca.crt"}
-    highwater.wait_until_ready(url)
-    return url
-
-
 def running_node(highwater: Highwater) -> Facts:
     """Starts a node with TLS, tokens and a learner, because some metrics and fields exist only then."""
     for command in ("token generate --out admin.token", "cert ca", "cert node 127.0.0.1 --name node"):
@@ -458,24 +449,22 @@ def running_node(highwater: Highwater) -> Facts:
     quota = "limited lease_max=1"
     with contextlib.ExitStack() as stack:
         first = f"{serve} --data-dir node-1 --tls-cert node.crt --tls-key node.key --ca-cert ca.crt {logs}"
-        # A counter has an estimate of its time left within seconds only if it had a mark when the node started.
-        with highwater.spawn(first, "node-1.log"):
-            connect_to_first_node(highwater)
-            highwater.json("sequence create p")
-            highwater.json("next p")
-        (highwater.directory / "node-1/ready.json").unlink()
         stack.enter_context(highwater.spawn(first, "node-1.log", HIGHWATER_LOG="info,traces=debug", HIGHWATER_QUOTA=quota))
-        url = connect_to_first_node(highwater)
-        yield from fields("file ready.json: ", json.loads(highwater.read("node-1/ready.json")))
+        ready = json.loads(wait_until("the node listens", lambda: highwater.read("node-1/ready.json")))
+        yield from fields("file ready.json: ", ready)
+        url = f"https://{ready['api']}"
+        highwater.env |= {"HIGHWATER_URL": url, "HIGHWATER_TOKEN_FILE": "admin.token", "HIGHWATER_CA_CERT": "ca.crt"}
+        highwater.wait_until_ready(url)
         stack.enter_context(highwater.spawn(f"{serve} --data-dir node-2 --join {url}", "node-2.log"))
         wait_until("the learner has joined", lambda: len(highwater.json("member list")["members"]) == 2)
 
+        highwater.json("sequence create p")
         trace = {"traceparent": f"00-{'1' * 32}-{'1' * 16}-01"}
 
         def lease_until_measured() -> bool:
             highwater.request("POST", f"{url}/v1/sequences/p/leases", None, trace)
             text = highwater.request("GET", f"{url}/metrics").text
-            return 'exhausted_in_seconds{sequence="p"}' in text and "peer_round_trip_seconds{" in text
+            return 'ids_per_second{sequence="p"}' in text and "peer_round_trip_seconds{" in text
 
         wait_until("the rate of p and the round trip to the learner are known", lease_until_measured)
         yield from requests(highwater, "node", url, REQUESTS)

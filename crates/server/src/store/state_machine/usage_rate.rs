@@ -120,10 +120,10 @@ impl Sampled {
 /// The growth of a sequence's mark per second.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum UsageRate {
-    /// A rate that includes the first grant. Each worker leases a whole range for its first id, so
-    /// this rate does not predict the demand.
+    /// A rate that includes the first grant, or covers only the node's first minutes. A worker
+    /// leases a whole range for one id, so this rate does not predict the demand.
     Initial(f64),
-    /// A rate since a sample that already had a mark of the sequence.
+    /// A rate over a whole interval, since a sample that already had a mark of the sequence.
     Ongoing(f64),
 }
 
@@ -337,8 +337,8 @@ impl Rates {
         let rise = self.rise(name, sequence, then);
         let over = |window: Duration| float(rise) / window.as_secs_f64();
         Some(match then {
-            Sampled::Marked(_) => UsageRate::Ongoing(over(self.window)),
-            Sampled::Unmarked => UsageRate::Initial(over(self.window)),
+            Sampled::Marked(_) if self.window >= INTERVAL => UsageRate::Ongoing(over(self.window)),
+            Sampled::Marked(_) | Sampled::Unmarked => UsageRate::Initial(over(self.window)),
             // After a large import, most sequences are new and idle. Their age does not matter.
             Sampled::Absent if rise == 0 => UsageRate::Initial(0.0),
             Sampled::Absent => UsageRate::Initial(over(self.window_since_creation(name)?)),

@@ -184,7 +184,7 @@ async fn ordered_rates_handle_skipped_and_new_names() {
     let mut rate = rates.in_order();
     let found = table.iter().skip(1).map(|(name, one)| rate(name, &one));
 
-    let expected = [UsageRate::Initial(2.0), UsageRate::Ongoing(5.0)];
+    let expected = [UsageRate::Initial(2.0), UsageRate::Initial(5.0)];
     assert_eq!(found.collect::<Vec<_>>(), expected.map(Some));
 }
 
@@ -212,7 +212,7 @@ async fn new_sequence_is_measured_over_its_own_age() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rate_is_initial_until_the_oldest_sample_has_a_mark() {
+async fn rate_is_initial_until_a_sample_with_a_mark_is_one_interval_old() {
     let (_guard, mut store) = new_store();
     create(&mut store, 1, "unused", 1).await;
     create(&mut store, 2, "used", 1).await;
@@ -222,7 +222,7 @@ async fn rate_is_initial_until_the_oldest_sample_has_a_mark() {
     create(&mut store, 4, "new", 1).await;
 
     let mut indices = 5..;
-    for expected in [[false, false, true], [false, false, true], [true; 3]] {
+    for expected in [[false; 3], [false, false, true], [true; 3]] {
         let mut is_ongoing = Vec::new();
         for text in ["new", "unused", "used"] {
             lease(&mut store, indices.next().unwrap(), text, 100).await;
