@@ -6,7 +6,8 @@ import http.client
 import json
 import subprocess
 import time
-from contextlib import ExitStack
+from collections.abc import Callable
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +25,7 @@ LISTEN_FLAGS = ("--listen", "--peer-listen", "--redis-listen", "--mysql-listen",
 # Prefixes a command, so that its process exits even if the test is killed.
 DIES_WITH_TEST = ("/usr/bin/setpriv", "--pdeathsig", "KILL")
 # The subcommands that call the node.
-ONLINE_SUBCOMMANDS = ("backup", "cluster", "lease", "sequence", "wait")
+ONLINE_SUBCOMMANDS = ("backup", "cluster", "lease", "sequence")
 
 # Each interface's equivalents of a 5xx status or of a lost connection. The exit code 101 is a panic.
 FAILURE_EXIT_CODES = (1, 7, 8, 101)
@@ -63,14 +64,18 @@ class Node:
         self._running.callback(process.kill)
 
         deadline = time.monotonic() + TIMEOUT
-        while not ready.exists():
-            if process.poll() is not None or time.monotonic() > deadline:
-                raise Violation(f"the node did not start: {log.read_text()[-1000:]}")
-            time.sleep(0.01)
+
+        def wait_until(condition: Callable[[], bool]) -> None:
+            while not condition():
+                if process.poll() is not None or time.monotonic() > deadline:
+                    raise Violation(f"the node did not start: {log.read_text()[-1000:]}")
+                time.sleep(0.01)
+
+        wait_until(ready.exists)
         addresses = json.loads(ready.read_text())
         self._environment = {"HIGHWATER_URL": f"http://{addresses['api']}"}
         self._ports = {key: int(addresses[key].rpartition(":")[2]) for key in ("api", "redis", "mysql", "postgres")}
-        self._run("wait", "--ready").check_returncode()
+        wait_until(self._is_ready)
 
     def kill(self) -> None:
         self._running.close()
@@ -149,6 +154,12 @@ class Node:
         except psycopg.Error as error:
             is_failure = error.sqlstate in POSTGRES_FAILURES
             raise self._listener_error(f"postgres: {statement}", error, begun, is_failure=is_failure) from None
+
+    def _is_ready(self) -> bool:
+        """Requests the readiness route, because `highwater wait` can return before the node has replayed its log."""
+        with closing(http.client.HTTPConnection(HOST, self._ports["api"], timeout=TIMEOUT)) as connection:
+            connection.request("GET", "/readyz")
+            return connection.getresponse().status == 200
 
     def _run(self, *arguments: object) -> subprocess.CompletedProcess[bytes]:
         timeout = [f"--timeout={TIMEOUT}s"] if arguments[0] in ONLINE_SUBCOMMANDS else []
