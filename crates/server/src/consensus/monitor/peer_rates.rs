@@ -1,20 +1,15 @@
 //! Collects the members' request rates, which their status has only as whole numbers.
 
-use std::time::Duration;
-
 use highwater_common::sync::IgnorePoison as _;
 use tokio::time::Instant;
 
 use super::Monitor;
 use crate::consensus::peer::messages::{Call, ClusterView, NodeStatus, Reply};
-use crate::telemetry::metrics::RequestRates;
+use crate::telemetry::metrics::{LOAD_AGE_MAX, RequestRates};
 use crate::types::NodeId;
 
-/// The time from the start of a poll until its results expire. The next poll replaces them earlier,
+/// The rates that a member has reported in a poll. The next poll replaces them before they expire,
 /// unless this node was frozen.
-const RETENTION: Duration = Duration::from_secs(6);
-
-/// The rates that a member has reported in a poll.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PolledRates {
     started: Instant,
@@ -29,7 +24,7 @@ impl Monitor {
             return self.recent.rates();
         }
         let polled = self.peer_rates.lock().ignore_poison().get(&id).copied();
-        let polled = polled.filter(|polled| polled.started.elapsed() < RETENTION);
+        let polled = polled.filter(|polled| polled.started.elapsed() < LOAD_AGE_MAX);
         polled.map_or_else(
             || RequestRates::estimate(status.load),
             |polled| polled.rates,
@@ -50,7 +45,7 @@ impl Monitor {
         });
         *self.peer_rates.lock().ignore_poison() = rates.collect();
         // This node was frozen during the poll, so the replies describe the past.
-        if started.elapsed() >= RETENTION {
+        if started.elapsed() >= LOAD_AGE_MAX {
             return;
         }
         let loads = polled.members.iter().filter_map(|(id, member)| {

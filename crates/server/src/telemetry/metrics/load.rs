@@ -14,8 +14,10 @@ use super::{Metrics, RequestRates};
 
 /// How often the counters are sampled.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The age at which a sample expires. Rates cover the time between the first and the last sample.
-const RETENTION: Duration = Duration::from_secs(6);
+/// The age at which a measurement of the load expires, whether it is a sample or a peer's reply. Rates
+/// cover the time between the first and the last sample.
+/// Test: `load_from_before_a_freeze_is_not_reported`.
+pub(crate) const LOAD_AGE_MAX: Duration = Duration::from_secs(6);
 
 /// A summary of a node's recent load. It is sent to peers, so changing a field's order or type
 /// requires a new protocol version.
@@ -110,7 +112,7 @@ impl LoadSampler {
     /// before the next sample when a frozen node continues.
     fn recent_samples(&self) -> MutexGuard<'_, VecDeque<Sample>> {
         let mut samples = self.samples.lock().ignore_poison();
-        samples.retain(|sample| sample.at.elapsed() < RETENTION);
+        samples.retain(|sample| sample.at.elapsed() < LOAD_AGE_MAX);
         samples
     }
 
@@ -152,7 +154,7 @@ mod tests {
         assert_eq!(sampler.rates().lease_errors.rounded(), 0);
         assert_eq!((load.p50_us, load.sync_us), (Some(200), None));
 
-        for _ in 0..RETENTION.as_secs() {
+        for _ in 0..LOAD_AGE_MAX.as_secs() {
             tokio::time::advance(INTERVAL).await;
             poll_until_blocked(sampling.as_mut()).await;
         }

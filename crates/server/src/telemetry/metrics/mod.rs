@@ -28,7 +28,7 @@ use prometheus_client::registry::Registry;
 pub(crate) use self::gauges::{GaugeSet, Label};
 pub(crate) use self::history::{ClusterLoad, LoadHistory};
 pub(crate) use self::leases::LeaseMetrics;
-pub(crate) use self::load::{Load, LoadSampler};
+pub(crate) use self::load::{LOAD_AGE_MAX, Load, LoadSampler};
 pub(crate) use self::raft::RaftMetrics;
 pub(crate) use self::rates::RequestRates;
 pub(crate) use self::timings::Timings;
