@@ -18,7 +18,7 @@ async fn assert_passes_on_mysql(tests: &str) {
 
 #[tokio::test]
 async fn band_recipe_moves_writers_on_mariadb() {
-    assert_passes_on_mariadb("test_bands.UnderLoad").await;
+    assert_passes_on_mariadb("test_bands_under_load").await;
 }
 
 #[tokio::test]
@@ -35,28 +35,28 @@ async fn script_stays_compatible_with_its_releases_on_mysql() {
 #[tokio::test]
 #[ignore = "extends the recipe under load: run scripts/test-release"]
 async fn band_recipe_survives_mistakes_on_mariadb() {
-    assert_passes_on_mariadb("test_bands.Recipe").await;
+    assert_passes_on_mariadb("test_bands").await;
 }
 
 #[tokio::test]
 #[ignore = "extends the recipe under load: run scripts/test-release"]
 async fn band_recipe_fits_other_setups_on_mariadb() {
-    assert_passes_on_mariadb("test_bands.Setups").await;
-    assert_passes_on_mariadb("test_bands.ReleasedBands").await;
+    assert_passes_on_mariadb("test_band_setups").await;
+    assert_passes_on_mariadb("test_released_bands").await;
 }
 
 #[tokio::test]
 #[ignore = "tests another server: run scripts/test-release"]
 async fn band_recipe_moves_writers_and_survives_mistakes_on_mysql() {
-    assert_passes_on_mysql("test_bands.UnderLoad").await;
-    assert_passes_on_mysql("test_bands.Recipe").await;
+    assert_passes_on_mysql("test_bands_under_load").await;
+    assert_passes_on_mysql("test_bands").await;
 }
 
 #[tokio::test]
 #[ignore = "tests another server: run scripts/test-release"]
 async fn band_recipe_fits_other_setups_on_mysql() {
-    assert_passes_on_mysql("test_bands.Setups").await;
-    assert_passes_on_mysql("test_bands.ReleasedBands").await;
+    assert_passes_on_mysql("test_band_setups").await;
+    assert_passes_on_mysql("test_released_bands").await;
 }
 
 #[tokio::test]

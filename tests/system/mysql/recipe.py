@@ -15,6 +15,7 @@ from tools import ROOT
 
 GUIDE = (ROOT / "docs/guide/migrate.md").read_text()
 REFERENCE = (ROOT / "docs/reference/import.md").read_text()
+BOTH = "shard1/blog shard2/blog"
 IN_A_BAND = span(GUIDE, "the explicit id is in")
 OUTSIDE_BAND = span(GUIDE, "the generated id is outside")
 GAP = range(20_000_000, 50_000_000)
