@@ -13,9 +13,12 @@ use crate::postgres::sql;
 use crate::postgres::state::database::ShardId;
 
 /// The longest wait for a lock while a transaction may hold that of another buffer, which inserts need.
-const BATCH_LOCK_WAIT: Duration = Duration::from_millis(100);
+/// After it, each buffer is read on its own.
+/// Test: `test_check_waits_for_a_locked_buffer_without_holding_another`.
+const BATCH_LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Without a buffer's lock, its spare range could become the current one between two reads.
+/// Without a buffer's lock, its spare range could become the current one between two reads. This is the
+/// lock of `highwater.lock_buffer`, but that function ignores the timeout, and a damaged shard may lack it.
 const LOCKS: &str = "SELECT NULL FROM unnest($1::text[]) AS name,
     pg_advisory_xact_lock(hashtextextended('highwater buffer ' || name, 0))";
 
@@ -111,7 +114,7 @@ async fn read_shard(groups: &[Group<'_>], shard: &Shard) -> Result<Vec<Row>, Err
         |query: &str, names: &[&String]| query.replace("$1::", &format!("{}::", sql::array(names)));
     let mut statements = Vec::new();
     if groups.len() > 1 {
-        statements.push(sql::lock_timeout(BATCH_LOCK_WAIT));
+        statements.push(sql::lock_timeout(BATCH_LOCK_TIMEOUT));
     }
     statements.push(bind(LOCKS, &buffered));
     statements.push(bind(sql::HELD_IDS, &buffered));

@@ -8,8 +8,9 @@ use crate::postgres::shard::currval::with_overloads;
 use crate::postgres::sql;
 use crate::postgres::state::currval::CurrvalCalls;
 
-/// The number of objects that one transaction reads. It locks the tables that they use.
-const OBJECTS_PER_TRANSACTION: usize = 20;
+/// The most objects that one transaction reads, because it locks the tables that they use. The others
+/// follow in further transactions. Test: `test_check_names_the_object_of_each_of_many_schemas`.
+const OBJECTS_PER_TRANSACTION_MAX: usize = 20;
 
 /// A regular expression for an identifier that `parse_ident` accepts.
 const IDENTIFIER: &str =
@@ -43,7 +44,7 @@ pub(super) async fn calls(shard: &Shard) -> Result<CurrvalCalls, Error> {
             &format!(r"(?:{IDENTIFIER}\.)?{IDENTIFIER}"),
         );
     let mut calls = CurrvalCalls::default();
-    for batch in objects.chunks(OBJECTS_PER_TRANSACTION) {
+    for batch in objects.chunks(OBJECTS_PER_TRANSACTION_MAX) {
         let query = query.replace("$1::", &format!("{}::", sql::array(batch)));
         for call in shard.read(&query).await? {
             match call {

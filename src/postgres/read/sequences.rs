@@ -22,7 +22,7 @@ pub(crate) async fn ids_of_each(
     cluster: &str,
 ) -> Result<Vec<Result<Reading, Vec<Finding>>>, Error> {
     let mut readings = Vec::new();
-    for batch in groups.chunks(buffer::BATCH) {
+    for batch in groups.chunks(buffer::BATCH_MAX) {
         let buffers = BufferIds::read(batch, shards).await;
         for group in batch {
             let former_cluster = group.former_cluster(cluster);

@@ -13,8 +13,9 @@ use crate::postgres::state::buffer::{Buffer, Mode};
 use crate::postgres::state::installation::Installation;
 use crate::postgres::state::record::Records;
 
-/// The number of buffers per transaction, which locks the registers of each.
-pub(crate) const BATCH: usize = 20;
+/// The most buffers in one transaction, which locks the registers of each. The others follow in
+/// further transactions. Test: `test_schema_of_50_tables_differs_only_in_the_ranges`.
+pub(crate) const BATCH_MAX: usize = 20;
 
 /// A key with at least this many ids is wide, so a large reserve costs it nothing.
 const WIDE_IDS: u64 = 1_000_000_000_000;
@@ -84,7 +85,7 @@ pub(crate) async fn read(
     }
 
     let mut intact: Vec<_> = buffers.values_mut().filter(|it| it.is_intact).collect();
-    for batch in intact.chunks_mut(BATCH) {
+    for batch in intact.chunks_mut(BATCH_MAX) {
         let query = format!(
             "SELECT json_build_array(ids_left, seconds_left::numeric,
                  is_own AND (latest_id >= 0 OR spare_ids > 0), {IS_STOPPED})
@@ -116,7 +117,7 @@ pub(crate) async fn full_reserves(
     names: &[&str],
 ) -> Result<BTreeSet<String>, Error> {
     let mut full = BTreeSet::new();
-    for batch in names.chunks(BATCH) {
+    for batch in names.chunks(BATCH_MAX) {
         let query = format!(
             "SELECT to_json(name) FROM unnest({}) AS name, highwater.read_buffer(name) AS b
              WHERE is_own AND reserve_ms IS NOT NULL AND current_ids + spare_ids >= highwater.with_headroom(

@@ -188,6 +188,21 @@ class StoredIds(Reports):
 
         self.assertIn("0 problems", checked.result())
 
+    def test_check_waits_for_a_locked_buffer_without_holding_another(self):
+        shard = self.shard("CREATE TABLE photos_more (id bigserial PRIMARY KEY)")
+        self.convert(shard, *self.shards)
+        # A row is a lock that the command holds or waits for.
+        locks = "SELECT array_agg(granted) FROM pg_locks WHERE locktype = 'advisory' AND pid <> %s"
+
+        for sequence in self.sequence, f"{self.table}_more_id_seq":
+            with ThreadPoolExecutor() as pool, shard.connect("postgres") as holder:
+                with holder.transaction():
+                    holder.execute("SELECT highwater.lock_buffer(%s)", [sequence])
+                    checked = pool.submit(self.check, shard, *self.shards)
+                    wait_until(lambda: holder.execute(locks, [holder.info.backend_pid]).fetchone() == ([False],))
+
+                self.assertIn("0 problems", checked.result())
+
     def test_id_far_above_the_mark_needs_an_explicit_advance(self):
         mark = self.cluster.mark(self.sequence)
         self.shards[0].run("INSERT INTO photos VALUES (2000000000)")
