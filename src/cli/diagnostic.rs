@@ -164,6 +164,10 @@ impl CliError {
                 Diagnostic::new(format_args!("node {node} is not a member of this cluster"))
                     .hint("`highwater member list` lists the members")
             }
+            Self::UnknownAddress { address } => {
+                Diagnostic::new(format_args!("no member has the address {address}"))
+                    .hint("`highwater member list` shows the members' addresses")
+            }
             Self::NoCode { code } => Diagnostic::new(format_args!("unknown error code {code:?}"))
                 .hint("`highwater errors` lists all codes"),
             Self::NoLearner => {
@@ -193,6 +197,8 @@ impl CliError {
                 diagnostic.hint("set --ca-cert to the PEM certificate of the cluster's CA (ca.crt)")
             }
             Self::SeveralLearners { .. }
+            | Self::SharedAddress { .. }
+            | Self::ResetWithoutBackup { .. }
             | Self::NoLeader
             | Self::OutdatedNode(_)
             | Self::NotPruned { .. }

@@ -16,6 +16,7 @@ use highwater_server::config::ConfigError;
 use highwater_server::node::ServerError;
 use highwater_server::offline::{BackupError, InitError, InspectError, RestoreError};
 use highwater_server::security::SecurityError;
+use highwater_server::types::Address;
 use rustix::io::Errno;
 
 use super::diagnostic::hints::NO_LEARNER;
@@ -121,6 +122,21 @@ pub(super) enum CliError {
         "node {node} is not a member of this cluster; `highwater member list` lists the members"
     )]
     NoMember { node: u64 },
+    /// No member has the address.
+    #[error(
+        "no member has the address {address}; `highwater member list` shows the members' addresses"
+    )]
+    UnknownAddress { address: Address },
+    /// Several members have the address.
+    #[error(
+        "nodes {} have the same address {address}; let the new node replace the old one, or name \
+         one by its id",
+        join_ids(nodes)
+    )]
+    SharedAddress { address: Address, nodes: Vec<u64> },
+    /// `reset --backup` has reset the directory, but cannot read the data that it has set aside.
+    #[error("the directory is reset, but no backup was written")]
+    ResetWithoutBackup { source: Box<Self> },
     /// The error code does not exist.
     #[error("unknown error code {code:?}; `highwater errors` lists all codes")]
     NoCode { code: String },
@@ -152,14 +168,14 @@ pub(super) enum CliError {
     NoLearner,
     /// There are several learners, and the user named none.
     #[error(
-        "nodes {} are all learners: pass the id of the one to promote",
+        "nodes {} are all learners: pass the address of the one to promote",
         join_ids(learners)
     )]
     SeveralLearners { learners: Vec<u64> },
     /// `member prune` would remove most of the cluster.
     #[error(
         "nothing was removed: --keep matches {kept} of {voters} voters, and must match at least \
-         half; compare it with the peer addresses in `highwater member list`, or remove members \
+         half; compare it with the addresses in `highwater member list`, or remove members \
          in smaller steps"
     )]
     NotPruned { kept: usize, voters: usize },
@@ -310,8 +326,13 @@ impl CliError {
             | Self::Restore(
                 RestoreError::NotEmpty { .. } | RestoreError::BelowSetAsideMark { .. },
             ) => Exit::Conflict,
-            Self::NotPruned { .. } | Self::Init(InitError::AlreadyMember { .. }) => Exit::Conflict,
-            Self::NoMember { .. } | Self::NoCode { .. } => Exit::NotFound,
+            Self::NotPruned { .. }
+            | Self::SharedAddress { .. }
+            | Self::Init(InitError::AlreadyMember { .. }) => Exit::Conflict,
+            Self::NoMember { .. } | Self::UnknownAddress { .. } | Self::NoCode { .. } => {
+                Exit::NotFound
+            }
+            Self::ResetWithoutBackup { .. } => Exit::VerificationFailed,
             Self::Shard { exit, .. } => *exit,
             Self::NotReady { .. } => Exit::TimedOut,
             Self::NoAnswer { .. } | Self::NoLeader | Self::OutdatedNode(_) | Self::NoLearner => {
@@ -369,7 +390,9 @@ impl CliError {
             Self::Input { code, .. } | Self::Shard { code, .. } => code,
             Self::Read { .. } => "cannot_read",
             Self::Open { .. } | Self::Check(CheckError::Open { .. }) => "cannot_open",
-            Self::NoMember { .. } => "unknown_member",
+            Self::NoMember { .. } | Self::UnknownAddress { .. } => "unknown_member",
+            Self::SharedAddress { .. } => "shared_address",
+            Self::ResetWithoutBackup { .. } => "reset_without_backup",
             Self::NoCode { .. } => "unknown_code",
             Self::NotReady { .. } => "not_ready",
             Self::NoAnswer { .. } => "unavailable",

@@ -18,6 +18,7 @@ mod input;
 #[cfg(feature = "cli")]
 mod logging;
 mod mark_files;
+mod members;
 mod open_files;
 mod output;
 mod pin;
@@ -65,7 +66,7 @@ Examples:
   highwater status
   highwater status --url http://127.0.0.1:7102 --json
   highwater status --check
-  highwater status --can-stop 2 && systemctl stop highwater";
+  highwater status --can-stop 10.0.0.2:7101 && systemctl stop highwater";
 const VERSION_EXAMPLES: &str = "\
 Examples:
   highwater version

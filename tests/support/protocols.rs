@@ -134,10 +134,8 @@ impl Server {
         if scheme == "http" {
             wait_until_ready(&server.path("data")).await;
         } else {
-            // The tests' HTTP client has no TLS. The CLI retries this read until the node has
-            // recovered, which `wait --ready` does not wait for.
+            // The tests' HTTP client has no TLS.
             server.cli("wait --ready").await;
-            server.cli("sequence list").await;
         }
         server
     }

@@ -1,6 +1,6 @@
 //! `highwater reset`: sets a stopped node's data aside, so that its machine starts as a new node.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use highwater_server::offline::{InspectError, reset};
 use serde_json::json;
@@ -24,8 +24,9 @@ The node keeps its configuration. It joins the nodes in its cluster file or
 
 On a terminal, the command asks for confirmation.
 
-Exit codes: 0 reset, 1 DIR is in use or not writable, or the backup failed,
-2 you declined";
+Exit codes: 0 reset, 10 reset, but the old data is too corrupt for a backup,
+2 you declined, 1 DIR is in use or not writable, or standard output failed.
+After exit code 1, fix the cause and repeat the command.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -72,7 +73,19 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
         (true, Format::Json) => output.note(result),
     }
     if let Some(copy) = copy.filter(|_| args.backup) {
-        backup::write_stdout(backup::Source::Directory(&copy), output)?;
+        write_backup(&copy, output)?;
     }
     Ok(Exit::Ok)
+}
+
+/// Writes a backup of the data that was set aside to standard output.
+fn write_backup(copy: &Path, output: &Output) -> Result<(), CliError> {
+    let written = backup::write_stdout(backup::Source::Directory(copy), output);
+    written.map_err(|error| match error {
+        // The data is readable, so a restore must not continue without it.
+        CliError::Output { .. } => error,
+        _ => CliError::ResetWithoutBackup {
+            source: Box::new(error),
+        },
+    })
 }

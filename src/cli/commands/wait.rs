@@ -1,9 +1,10 @@
-//! `highwater wait`: blocks until a cluster is ready, for scripts that start one.
+//! `highwater wait`: blocks until a cluster is ready, for scripts that start or change one.
 
 use std::time::Duration;
 
 use highwater_client::{Client, ClientError, SetbackReason};
 use highwater_common::health::{Failure, Members, Voters};
+use highwater_common::wire::ClusterBody;
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 
@@ -16,16 +17,17 @@ use crate::cli::pin::MismatchWarning;
 const EXAMPLES: &str = "\
 Examples:
   highwater wait                       wait for a leader and a quorum
-  highwater wait --ready --members 3   wait for a leader and 3 voters
+  highwater wait --ready --members 3   wait for all voters, and for at least 3
+  highwater wait --url 10.0.0.3:7101   wait until that node is ready
   highwater wait --ready --timeout 2m && ./start-workers
 
 The command polls the cluster until the condition holds. On a timeout it prints
 the unmet condition. A voter counts if it responds to the leader, its disk is
-not stalled and it has caught up.
+not stalled and it has caught up. /readyz must also succeed at one of the URLs.
 
 Exit codes: 0 the condition holds, 7 timed out, 8 no node responded";
 
-/// Deadline for one status request.
+/// Deadline for one request.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,7 +50,7 @@ struct Condition {
     /// Wait until the cluster has a leader and a majority of voters is available (the default)
     #[arg(long)]
     ready: bool,
-    /// Wait until at least N voters are available
+    /// Wait until the cluster has at least N voters, and every voter is available
     #[arg(long, value_name = "N")]
     members: Option<usize>,
 }
@@ -86,11 +88,7 @@ impl Args {
                     warning.observe(&status.cluster);
                     let voters = Members::of(&status).voters();
                     let readiness = Readiness::new(status.leader, voters);
-                    let Some(missing) = status
-                        .restore_wait
-                        .clone()
-                        .or(self.condition.missing(&readiness))
-                    else {
+                    let Err(missing) = self.check(client, &status, &readiness).await else {
                         return Ok(readiness);
                     };
                     CliError::NotReady {
@@ -124,6 +122,25 @@ impl Args {
             sleep_until(next).await;
         }
     }
+
+    /// Describes the first condition that does not hold.
+    async fn check(
+        &self,
+        client: &Client,
+        status: &ClusterBody,
+        readiness: &Readiness,
+    ) -> Result<(), String> {
+        if let Some(reason) = &status.restore_wait {
+            return Err(reason.clone());
+        }
+        if let Some(missing) = self.condition.missing(readiness) {
+            return Err(missing);
+        }
+        // A node reports the cluster's status before it has recovered or joined. One ready URL is
+        // enough, because a client tries the others, and one of them may be down.
+        let probed = client.probe_readiness().await;
+        probed.map_err(|failures| failures.join("; "))
+    }
 }
 
 impl Condition {
@@ -134,9 +151,11 @@ impl Condition {
         if readiness.leader.is_none() {
             return Some(format!("the cluster has no leader{silent}"));
         }
-        let needs_quorum = self.ready || self.members.is_none();
-        let majority = if needs_quorum { voters.quorum() } else { 0 };
-        let needed = self.members.unwrap_or(0).max(majority);
+        let needed = match self.members {
+            // The next step may stop any voter. A replaced voter counts until it is removed.
+            Some(members) => members.max(voters.count()),
+            None => voters.quorum(),
+        };
         let available = voters.available().count();
         if needed <= available {
             return None;
@@ -236,18 +255,23 @@ mod tests {
     }
 
     #[test]
-    fn quorum_is_required_unless_only_members_is_given() {
-        let minority = readiness(Some(1), 3, &[2, 3]);
-        let missing = |members| {
-            Condition {
+    fn members_option_requires_every_voter() {
+        let passes = |members, voters, silent: &[u64]| {
+            let condition = Condition {
                 ready: false,
-                members,
-            }
-            .missing(&minority)
+                members: Some(members),
+            };
+            let readiness = readiness(Some(1), voters, silent);
+            condition.missing(&readiness).is_none()
         };
 
-        assert_eq!(missing(None), READY.missing(&minority));
-        assert_eq!(missing(Some(1)), None);
+        assert!(passes(3, 3, &[]));
+        assert!(passes(3, 5, &[]));
+        assert!(passes(0, 1, &[]));
+        assert!(!passes(5, 3, &[]));
+        assert!(!passes(3, 5, &[4, 5]));
+        assert!(!passes(3, 4, &[3]));
+        assert!(!passes(2, 3, &[3]));
     }
 
     #[test]

@@ -12,8 +12,8 @@ const CHECK_PORT: &str = "check that --url has the node's API port (--listen), n
 
 /// The fix for a membership change that finds no learner. An earlier attempt may have promoted it.
 pub(in crate::cli) const NO_LEARNER: &str = "start a new node as in `highwater member --help`, \
-    then retry; to continue an interrupted change, name its node: `highwater member add ID` or \
-    `highwater member replace OLD --with ID`";
+    then retry; to continue an interrupted change, name its node: `highwater member add NODE` or \
+    `highwater member replace OLD --with NODE`";
 
 /// Returns the fix for a failed request, or an empty string if none is known.
 pub(in crate::cli) fn for_error(error: &ClientError) -> String {

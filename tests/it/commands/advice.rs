@@ -334,6 +334,8 @@ async fn can_stop_does_not_blame_a_learner_for_a_lost_quorum() {
     let output = run(&members.url, "status --can-stop 4");
 
     assert_eq!(output.exit, 8, "{}", output.err);
-    let verdict = "node 4 is a learner and does not affect the quorum";
-    assert!(output.out.starts_with(verdict), "{}", output.out);
+    let url = members.cluster.url(4).unwrap();
+    let api = url.trim_start_matches("http://");
+    let verdict = format!("node 4 at {api} is a learner and does not affect the quorum");
+    assert!(output.out.starts_with(&verdict), "{}", output.out);
 }

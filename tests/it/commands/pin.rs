@@ -14,7 +14,7 @@ use crate::support::node::{
 const OTHER_ID: &str = "0123456789abcdef0123456789abcdef";
 
 /// The commands that take ids or change a cluster.
-const WRITES: [&str; 23] = [
+const WRITES: [&str; 25] = [
     "next orders",
     "lease orders",
     "bench orders --duration 1s",
@@ -32,6 +32,8 @@ const WRITES: [&str; 23] = [
     "member promote 2",
     "member demote 2",
     "member remove 2",
+    "member remove 127.0.0.1:1",
+    "cluster transfer-leader --to 127.0.0.1:1",
     "member replace 2 --with 3",
     "member prune --keep 127.0.0.1:1",
     "token create job --scope backup --out job.token",
@@ -41,10 +43,11 @@ const WRITES: [&str; 23] = [
 ];
 
 /// The checks and exports, with their exit codes on the pinned cluster.
-const CHECKS: [(&str, i32); 7] = [
+const CHECKS: [(&str, i32); 8] = [
     ("status --check", 0),
     ("cluster status --check", 0),
     ("cluster status --can-stop 1", 8),
+    ("cluster status --can-stop 127.0.0.1:1", 3),
     ("sequence check marks.csv", 10),
     ("sequence check marks.csv --margin", 10),
     ("sequence export", 0),

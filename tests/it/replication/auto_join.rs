@@ -1,6 +1,9 @@
 //! Tests of `--auto-join` and `member prune`. Like the pods of a StatefulSet, all nodes run the same
 //! command, and each keeps its addresses when it loses its data.
 
+mod addresses;
+mod gates;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
@@ -55,7 +58,11 @@ impl Pods {
     }
 
     fn url(&self, pod: usize) -> String {
-        format!("http://{}", self.ports[2 * pod].address())
+        format!("http://{}", self.api(pod))
+    }
+
+    fn api(&self, pod: usize) -> String {
+        self.ports[2 * pod].address().to_string()
     }
 
     fn peer(&self, pod: usize) -> String {
@@ -74,7 +81,7 @@ impl Pods {
         fs::create_dir_all(self.data(pod).join("lost+found")).unwrap();
         let join = (0..self.listed).map(|pod| self.url(pod));
         let join = join.collect::<Vec<_>>().join(",");
-        let api = self.ports[2 * pod].address().to_string();
+        let api = self.api(pod);
         let peer = self.peer(pod);
         let mut arguments = os_args(&["serve", "--auto-join", "--join", &join, "--listen", &api]);
         arguments.extend(os_args(&["--peer-listen", &peer, "--data-dir"]));
@@ -98,9 +105,15 @@ impl Pods {
         highwater(&["init", "--data-dir", self.data(pod).to_str().unwrap()])
     }
 
+    /// Runs a command with the URLs of these pods.
+    fn cli(&self, command: &str, at: &[usize]) -> CliOutput {
+        let urls: Vec<String> = at.iter().map(|pod| self.url(*pod)).collect();
+        let command = format!("{command} --url {}", urls.join(","));
+        highwater(&command.split(' ').collect::<Vec<_>>())
+    }
+
     fn member(&self, arguments: &[&str]) -> CliOutput {
-        let urls = [0, 1, 2].map(|pod| self.url(pod)).join(",");
-        highwater(&[&["member"], arguments, &["--url", &urls]].concat())
+        self.cli(&format!("member {}", arguments.join(" ")), &[0, 1, 2])
     }
 
     fn prune(&self, keep: &[usize]) -> CliOutput {

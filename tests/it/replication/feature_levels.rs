@@ -413,6 +413,7 @@ async fn upgrading_page_examples_print_documented_output() {
     }
     let page = read_page("docs/operate/upgrade.md");
     let page = page.replace("cluster.toml", file.to_str().unwrap());
+    let page = page.replace("127.0.0.1:7101", &ports[0].address().to_string());
 
     run_page(&page, path, &urls.join(","), &mut nodes).await;
 

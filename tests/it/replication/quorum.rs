@@ -285,7 +285,11 @@ async fn can_stop_reports_whether_quorum_would_remain() {
 
     let (exit, text) = can_stop(&cluster, "2");
     assert_eq!(exit, 8, "{text}");
-    let output = "node 2 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 is unreachable\n";
-    assert_eq!(text, output);
+    let api = cluster.url(2).unwrap().replace("http://", "");
+    let reason = "1 of 3 voters would remain, and a quorum needs 2; node 3 is unreachable";
+    assert_eq!(
+        text,
+        format!("node 2 at {api} cannot be stopped: {reason}\n")
+    );
     assert_eq!(can_stop(&cluster, "3").0, 0);
 }

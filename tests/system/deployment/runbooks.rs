@@ -115,8 +115,12 @@ async fn no_id_repeats_after_lost_and_rolled_back_disks() {
     let pin = export_pin(&site);
 
     site.on(&ALL, "echo 'threads = 1' >>/etc/highwater/node.toml");
+    let steps = section(read_page(DEPLOYMENT), "### Replace a host");
+    site.sh(&format!("{pin}\n{}", steps[0].command));
     site.replace_machines(&[3]);
-    site.follow_after(&pin, read_page(DEPLOYMENT), "### Replace a host");
+    for step in &steps[1..] {
+        site.sh(&format!("{pin}\n{}", step.command));
+    }
     assert_serves(&site, &load, "host-replaced").await;
     site.on(&[3], "grep -x 'threads = 1' /etc/highwater/node.toml");
 
@@ -161,7 +165,7 @@ async fn routine_operations_work_with_the_packaged_paths_and_users() {
         "openssl s_client 10.0.0.1:7101 </dev/null | openssl x509 | cmp - ~/production/tls.crt",
     );
 
-    site.sh("~/production/cli wait --ready --members 3; ~/production/cli status --can-stop 2");
+    site.sh("~/production/cli wait --ready --members 3; ~/production/cli status --can-stop 10.0.0.2:7101");
     let inspect = "
         highwater config --config /etc/highwater/node.toml
         systemctl stop highwater
@@ -227,6 +231,9 @@ fn assert_proxy_works(site: &Site, proxy: &str, file: &str) {
             "{CURL} -fi {PROXY_URL}/readyz | grep -i 'highwater-node: {node}'"
         ));
     }
+    site.sh(&format!(
+        "~/production/cli wait --ready --url {PROXY_URL} --ca-cert ~/web/ca.crt --token-file web.token"
+    ));
     let token = site.sh("cat web.token");
     assert_eq!(lease_through_proxy(site, "wrong"), "401 401 401 ");
 
@@ -253,7 +260,7 @@ fn assert_only_removal_stops_the_service(site: &Site) {
     site.on(&[3], "systemctl kill --signal KILL highwater");
     wait_for("NRestarts=1");
     site.sh("~/production/cli wait --ready --members 5");
-    site.sh("~/production/cli member remove 3 --timeout 30s");
+    site.sh("~/production/cli member remove 10.0.0.3:7101 --timeout 30s");
     wait_for("ActiveState=(failed|inactive)");
     wait_for("ExecMainStatus=1");
 }

@@ -156,7 +156,6 @@ class Node:
             raise self._listener_error(f"postgres: {statement}", error, begun, is_failure=is_failure) from None
 
     def _is_ready(self) -> bool:
-        """Requests the readiness route, because `highwater wait` can return before the node has replayed its log."""
         with closing(http.client.HTTPConnection(HOST, self._ports["api"], timeout=TIMEOUT)) as connection:
             connection.request("GET", "/readyz")
             return connection.getresponse().status == 200

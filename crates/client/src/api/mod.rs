@@ -6,6 +6,7 @@ pub(crate) mod changes;
 mod discovery;
 mod leases;
 pub(crate) mod members;
+mod readiness;
 pub(crate) mod reads;
 pub(crate) mod tokens;
 mod transfer;

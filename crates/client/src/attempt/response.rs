@@ -287,7 +287,7 @@ fn classify_send_error(error: SendError) -> AttemptOutcome {
     }
 }
 
-async fn read_body(response: &mut Response) -> Result<Vec<u8>, SetbackReason> {
+pub(crate) async fn read_body(response: &mut Response) -> Result<Vec<u8>, SetbackReason> {
     let mut body = Vec::new();
     loop {
         match response.chunk().await {

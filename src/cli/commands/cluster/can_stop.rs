@@ -1,5 +1,5 @@
-//! `highwater cluster status --can-stop N`: decides whether the cluster keeps a healthy quorum
-//! without node N, and whether the node could rejoin.
+//! `highwater cluster status --can-stop NODE`: decides whether the cluster keeps a healthy quorum
+//! without the node, and whether the node could rejoin.
 
 use highwater_common::health::Members;
 use highwater_common::wire::{ClusterBody, HealthBody, HealthProblemKind, MemberDisk, MemberRole};
@@ -12,6 +12,9 @@ use crate::cli::health::{Check, messages};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct CanStop {
     node: u64,
+    /// The addresses show which host the decision is about, because its id can change.
+    api: String,
+    peer: String,
     can_stop: bool,
     reason: String,
     /// The words between the node and the reason.
@@ -37,6 +40,8 @@ impl CanStop {
         };
         Some(Self {
             node,
+            api: member.api.clone(),
+            peer: member.peer.clone(),
             can_stop,
             reason,
             verdict,
@@ -58,7 +63,14 @@ impl CanStop {
     }
 
     pub(super) fn text(&self) -> String {
-        format!("node {} {}: {}", self.node, self.verdict, self.reason)
+        let Self {
+            node,
+            api,
+            verdict,
+            reason,
+            ..
+        } = self;
+        format!("node {node} at {api} {verdict}: {reason}")
     }
 
     pub(super) fn exit(&self) -> Exit {
@@ -169,7 +181,7 @@ mod tests {
         assert!(can, "the leader can stop because it transfers leadership");
         assert_eq!(
             text,
-            "node 1 can be stopped: 2 of 3 voters would remain, and a quorum needs 2"
+            "node 1 at 127.0.0.1:7101 can be stopped: 2 of 3 voters would remain, and a quorum needs 2"
         );
         assert!(decide(2, all_healthy()).0);
     }
@@ -182,7 +194,7 @@ mod tests {
         assert!(!can);
         assert_eq!(
             text,
-            "node 2 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 is unreachable"
+            "node 2 at 127.0.0.1:7102 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 is unreachable"
         );
         assert!(decide(3, one_dead()).0);
     }
@@ -196,7 +208,7 @@ mod tests {
 
         assert_eq!(
             decisions[0].text(),
-            "node 2 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 has not reported its status in time"
+            "node 2 at 127.0.0.1:7102 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 has not reported its status in time"
         );
         assert!(decisions[1].can_stop);
     }
@@ -220,7 +232,7 @@ mod tests {
 
         assert_eq!(
             decisions[0].text(),
-            "node 2 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 has stopped acknowledging log entries"
+            "node 2 at 127.0.0.1:7102 cannot be stopped: 1 of 3 voters would remain, and a quorum needs 2; node 3 has stopped acknowledging log entries"
         );
         assert!(decisions[1].can_stop);
     }
@@ -258,7 +270,7 @@ mod tests {
 
         assert_eq!(
             decisions[0].text(),
-            "node 1 cannot be stopped: no connected quorum would remain; node 2 cannot connect to node 3"
+            "node 1 at 127.0.0.1:7101 cannot be stopped: no connected quorum would remain; node 2 cannot connect to node 3"
         );
         assert!(decisions[1].can_stop && decisions[2].can_stop);
     }
@@ -270,7 +282,7 @@ mod tests {
         assert!(!can);
         assert_eq!(
             text,
-            "node 1 cannot be stopped: 0 of 1 voters would remain, and a quorum needs 1"
+            "node 1 at 127.0.0.1:7101 cannot be stopped: 0 of 1 voters would remain, and a quorum needs 1"
         );
     }
 

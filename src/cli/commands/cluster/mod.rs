@@ -11,12 +11,14 @@ use highwater_common::wire::{
     ClusterBody, FinishedRestoreBody, HealthBody, HealthProblemKind, HealthVerdict, MemberBody,
     RestoreBody,
 };
+use tokio::time::Instant;
 
 use self::can_stop::CanStop;
 use super::prepare;
 use crate::cli::args::{Connect, block_on};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::health::{Check, Role};
+use crate::cli::members::{MemberName, Resolver};
 use crate::cli::output::{Output, Table, or_dash};
 
 const STATUS_EXAMPLES: &str = "\
@@ -25,13 +27,13 @@ Examples:
   highwater cluster status --url http://127.0.0.1:7102
   highwater cluster status --json
   highwater cluster status --check
-  highwater cluster status --can-stop 2 && systemctl stop highwater
+  highwater cluster status --can-stop 10.0.0.2:7101 && systemctl stop highwater
 
 Exit codes with --check: 0 healthy, 10 granting ids but degraded, 8 unable to
 grant ids, or no node responded
 
 Exit codes with --can-stop: 0 a healthy quorum would remain, 8 it would not,
-3 the node is not a member
+3 the node is not a member, 4 several members have the address
 
 Both checks exit with 4 if the cluster is not the one in --cluster-id.";
 
@@ -39,12 +41,12 @@ const EXAMPLES: &str = "\
 Examples:
   highwater cluster prepare 10.0.0.1 10.0.0.2 10.0.0.3 --dir production
   highwater cluster status
-  highwater cluster transfer-leader --to 2";
+  highwater cluster transfer-leader --to 10.0.0.2:7101";
 
 const TRANSFER_EXAMPLES: &str = "\
 Examples:
   highwater cluster transfer-leader            transfer to any healthy voter
-  highwater cluster transfer-leader --to 2
+  highwater cluster transfer-leader --to 10.0.0.2:7101
 
 Requests wait for the new leader instead of failing. You do not need to run this
 before stopping a node: a leader transfers leadership on SIGTERM.";
@@ -86,18 +88,18 @@ enum ClusterCommand {
         /// unavailable
         #[arg(long, conflicts_with = "can_stop")]
         check: bool,
-        /// Check only whether node N can be stopped without losing quorum
-        #[arg(long, value_name = "N")]
-        can_stop: Option<u64>,
+        /// Check only whether the node with this address or id can be stopped without losing quorum
+        #[arg(long, value_name = "NODE")]
+        can_stop: Option<MemberName>,
         #[command(flatten)]
         connect: Connect,
     },
     /// Transfer leadership to another voter
     #[command(after_help = TRANSFER_EXAMPLES)]
     TransferLeader {
-        /// Node id of the new leader [default: any healthy voter]
-        #[arg(long, value_name = "N")]
-        to: Option<u64>,
+        /// Address or id of the new leader [default: any healthy voter]
+        #[arg(long, value_name = "NODE")]
+        to: Option<MemberName>,
         #[command(flatten)]
         connect: Connect,
     },
@@ -123,6 +125,7 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             can_stop,
             connect,
         } => {
+            let can_stop = resolve(can_stop.as_ref(), connect, output)?;
             let status = block_on(connect.unpinned_client()?.cluster())??;
             let pin = connect.pin();
             if *check || can_stop.is_some() {
@@ -136,7 +139,7 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
                 output.data(check.text(), &check)?;
                 return Ok(check.exit());
             }
-            let Some(node) = *can_stop else {
+            let Some(node) = can_stop else {
                 let restore = status.restore.as_ref().map(restore_text);
                 let text = text(&status, health) + &restore.unwrap_or_default();
                 output.data(text, &status)?;
@@ -148,7 +151,8 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
             return Ok(decision.exit());
         }
         ClusterCommand::TransferLeader { to, connect } => {
-            let transferred = block_on(connect.client()?.transfer_leader(*to))??;
+            let to = resolve(to.as_ref(), connect, output)?;
+            let transferred = block_on(connect.client()?.transfer_leader(to))??;
             let text = format!("node {} is the leader", transferred.leader);
             output.data(text, &transferred)?;
         }
@@ -163,6 +167,24 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
         }
     }
     Ok(Exit::Ok)
+}
+
+/// Returns the id of the member that an option names, if it is given.
+fn resolve(
+    name: Option<&MemberName>,
+    connect: &Connect,
+    output: &Output,
+) -> Result<Option<u64>, CliError> {
+    let Some(name) = name else {
+        return Ok(None);
+    };
+    let client = connect.client()?;
+    let resolver = Resolver {
+        list: async || Ok(client.cluster().await?.members),
+        until: Instant::now() + connect.timeout(),
+        output,
+    };
+    block_on(resolver.member(name))?.map(Some)
 }
 
 fn restore_text(restore: &RestoreBody) -> String {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use highwater_client::{ChangeStatus, Client, ClientError, MemberChange, SetbackReason};
 use highwater_common::health::Members;
-use highwater_common::wire::{MemberRole, MembersBody, Problem, ProblemCode};
+use highwater_common::wire::{MemberBody, MemberRole, MembersBody, Problem, ProblemCode};
 use highwater_server::types::Address;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -18,6 +18,7 @@ use super::cluster::members_table;
 use crate::cli::args::{NodeUrls, block_on, parse_duration};
 use crate::cli::diagnostic::hints;
 use crate::cli::error::{CliError, Exit};
+use crate::cli::members::{MemberName, Resolver, Unresolved};
 use crate::cli::output::Output;
 
 /// Deadline for one attempt. After a failed attempt, the subcommand prints what it is waiting for.
@@ -28,9 +29,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const EXAMPLES: &str = "\
 Examples:
   highwater member list
-  highwater member add                 promote the node that just joined
-  highwater member replace 3           replace node 3 with that node
-  highwater member remove 5
+  highwater member add 127.0.0.1:7104
+  highwater member replace 127.0.0.1:7103 --with 127.0.0.1:7104
+  highwater member remove 127.0.0.1:7105
+
+Name a node by its API address, its peer address or its id. Prefer an address,
+because a node gets a new id after a reset or a restore.
 
 Start a new node with an empty data directory and the URL of any member:
   highwater serve --join http://127.0.0.1:7101 --data-dir ./data/4 \\
@@ -40,51 +44,53 @@ You can retry a membership change. Name the new node when you retry add or
 replace, because it may already be a voter. Each change waits up to --timeout
 (30s by default) for its preconditions.
 
-Exit codes: 4 too few voters would be reachable after the change, 8 a
-precondition was not met in time. In both cases nothing was changed.";
+Exit codes: 3 the node is not a member, 4 several members have its address, or
+too few voters would be reachable after the change, 8 a precondition was not met
+in time. In these cases nothing was changed.";
 const LIST_EXAMPLES: &str = "\
 Examples:
   highwater member list
   highwater member list --json";
 const ADD_EXAMPLES: &str = "\
 Examples:
+  highwater member add 10.0.0.4:7101
   highwater member add                 promote the only learner
-  highwater member add 4
 
-The command waits until the node has caught up with the leader.";
+The command waits until a node at that address has joined, and has caught up
+with the leader.";
 const PROMOTE_EXAMPLES: &str = "\
 Examples:
-  highwater member promote 4
-  highwater member promote 4 --timeout 5m
+  highwater member promote 10.0.0.4:7101
+  highwater member promote 10.0.0.4:7101 --timeout 5m
 
 The command waits until the node has caught up with the leader.";
 const DEMOTE_EXAMPLES: &str = "\
 Examples:
-  highwater member demote 2
+  highwater member demote 10.0.0.2:7101
 
 A learner keeps its data but does not count toward the quorum. Demote a node
 before a long downtime.";
 const REMOVE_EXAMPLES: &str = "\
 Examples:
-  highwater member remove 5
+  highwater member remove 10.0.0.5:7101
 
 The node reports its removal and exits. A leader transfers leadership first.";
 const REPLACE_EXAMPLES: &str = "\
 Examples:
-  highwater member replace 3           replace node 3 with the only learner
-  highwater member replace 3 --with 4
+  highwater member replace 10.0.0.3:7101 --with 10.0.0.4:7101
 
-The number of voters stays constant. If the command is interrupted, run it again
-with --with.";
+The command waits until a node at the new address has joined. Without --with, it
+promotes the only learner, even a demoted node. The number of voters stays
+constant. If the command is interrupted, run it again with --with.";
 const PRUNE_EXAMPLES: &str = "\
 Examples:
-  highwater member prune --keep ids-0:7201,ids-1:7201,ids-2:7201
+  highwater member prune --keep ids-0:7101,ids-1:7101,ids-2:7101
 
-Write each address as the PEER column of highwater member list shows it. An
-address that belongs to no member is ignored.
+Write each address as the API or PEER column of highwater member list shows it.
 
-The command changes nothing and exits with code 4 if --keep matches no member,
-or fewer than half of the voters.";
+The command changes nothing and exits with code 4 if --keep matches fewer than
+half of the voters. It removes no member, and exits with 3, if a listed address
+belongs to no member.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -101,58 +107,58 @@ enum MemberCommand {
         #[command(flatten)]
         reach: ConnectArgs,
     },
-    /// Promote a new node to voter: the given ID, or the only learner
+    /// Promote a new node to voter: the named one, or the only learner
     #[command(after_help = ADD_EXAMPLES)]
     Add {
-        /// Node id [default: the only learner]
-        #[arg(value_name = "ID")]
-        node: Option<u64>,
+        /// Address or id of the node [default: the only learner]
+        #[arg(value_name = "NODE")]
+        node: Option<MemberName>,
         #[command(flatten)]
         reach: ConnectArgs,
     },
     /// Promote a learner to voter
     #[command(after_help = PROMOTE_EXAMPLES)]
     Promote {
-        /// Node id
-        #[arg(value_name = "ID")]
-        node: u64,
+        /// Address or id of the node
+        #[arg(value_name = "NODE")]
+        node: MemberName,
         #[command(flatten)]
         reach: ConnectArgs,
     },
     /// Demote a voter to learner
     #[command(after_help = DEMOTE_EXAMPLES)]
     Demote {
-        /// Node id
-        #[arg(value_name = "ID")]
-        node: u64,
+        /// Address or id of the node
+        #[arg(value_name = "NODE")]
+        node: MemberName,
         #[command(flatten)]
         reach: ConnectArgs,
     },
     /// Remove a node permanently; its id is never reused
     #[command(visible_alias = "rm", after_help = REMOVE_EXAMPLES)]
     Remove {
-        /// Node id
-        #[arg(value_name = "ID")]
-        node: u64,
+        /// Address or id of the node
+        #[arg(value_name = "NODE")]
+        node: MemberName,
         #[command(flatten)]
         reach: ConnectArgs,
     },
     /// Replace a node, which may be down, with a learner and remove it permanently
     #[command(after_help = REPLACE_EXAMPLES)]
     Replace {
-        /// Id of the node to remove
+        /// Address or id of the node to remove
         #[arg(value_name = "OLD")]
-        old: u64,
-        /// Id of the learner to promote [default: the only learner]
-        #[arg(long, value_name = "ID")]
-        with: Option<u64>,
+        old: MemberName,
+        /// Address or id of the new node [default: the only learner]
+        #[arg(long, value_name = "NODE")]
+        with: Option<MemberName>,
         #[command(flatten)]
         reach: ConnectArgs,
     },
-    /// Remove every member whose peer address is not listed
+    /// Remove every member whose address is not listed
     #[command(after_help = PRUNE_EXAMPLES)]
     Prune {
-        /// Advertised peer addresses of the members to keep, as host:port
+        /// API or peer addresses of the members to keep, as host:port
         #[arg(long, value_name = "ADDR,…", value_delimiter = ',', required = true)]
         keep: Vec<Address>,
         #[command(flatten)]
@@ -216,36 +222,38 @@ struct MemberClient<'a> {
 
 impl MemberClient<'_> {
     async fn execute(&self, verb: &MemberCommand) -> Result<(), CliError> {
-        let members = || self.client.members();
+        let resolver = self.resolver();
         match verb {
             MemberCommand::List { .. } => {
-                let members = self.retry(async || members().list().await).await?;
+                let members = self.list().await?;
                 let table = members_table(Members::listed(&members));
                 self.output.data(table, &MembersBody { members })
             }
             MemberCommand::Add { node, .. } => {
-                let node = self.resolve_learner(*node, None).await?;
+                let node = self.resolve_learner(node.as_ref(), None).await?;
                 let promoted = self.promote(node).await;
                 promoted.map_err(|error| with_retry(error, &format!("add {node}")))
             }
-            MemberCommand::Promote { node, .. } => self.promote(*node).await,
+            MemberCommand::Promote { node, .. } => self.promote(resolver.member(node).await?).await,
             MemberCommand::Demote { node, .. } => {
-                let status = self.apply(MemberChange::Demote(*node)).await?;
-                self.print_result("is a learner", *node, None, status)
+                let node = resolver.member(node).await?;
+                let status = self.apply(MemberChange::Demote(node)).await?;
+                self.print_result("is a learner", node, None, status)
             }
-            MemberCommand::Remove { node, .. } => self.remove(*node).await,
+            MemberCommand::Remove { node, .. } => self.remove(resolver.member(node).await?).await,
             MemberCommand::Prune { keep, .. } => self.prune(keep).await,
             MemberCommand::Replace { old, with, .. } => {
-                let new = self.resolve_learner(*with, Some(*old)).await?;
+                let old = resolver.member(old).await?;
+                let new = self.resolve_learner(with.as_ref(), Some(old)).await?;
                 let change = MemberChange::Replace {
-                    node: *old,
+                    node: old,
                     with: new,
                 };
                 let retry = format!("replace {old} --with {new}");
                 let status = self.apply(change).await;
                 let status = status.map_err(|error| with_retry(error, &retry))?;
                 let what = format!("is not a member, and node {new} is a voter");
-                self.print_result(&what, *old, Some(new), status)
+                self.print_result(&what, old, Some(new), status)
             }
         }
     }
@@ -280,38 +288,29 @@ impl MemberClient<'_> {
         self.output.change(text, &result, status)
     }
 
-    /// Returns the named node, or else waits for a sole learner other than `excluded`.
+    async fn list(&self) -> Result<Vec<MemberBody>, CliError> {
+        self.retry(async || self.client.members().list().await)
+            .await
+    }
+
+    fn resolver(&self) -> Resolver<'_, impl AsyncFn() -> Result<Vec<MemberBody>, CliError>> {
+        Resolver {
+            list: async || self.list().await,
+            until: self.until,
+            output: self.output,
+        }
+    }
+
+    /// Waits for the named node, or else for a sole learner other than `excluded`.
     async fn resolve_learner(
         &self,
-        named: Option<u64>,
+        named: Option<&MemberName>,
         excluded: Option<u64>,
     ) -> Result<u64, CliError> {
-        if let Some(node) = named {
-            return Ok(node);
-        }
-        let mut announced = false;
-        loop {
-            let members = self.retry(async || self.client.members().list().await);
-            let members = members.await?;
-            let learners = members
-                .iter()
-                .filter(|member| member.role == MemberRole::Learner && Some(member.id) != excluded);
-            let learners: Vec<u64> = learners.map(|member| member.id).collect();
-            match learners[..] {
-                [one] => return Ok(one),
-                [] if self.until <= Instant::now() => return Err(CliError::NoLearner),
-                [] => {
-                    if !announced {
-                        self.output.note(format_args!(
-                            "waiting for a new node: {}",
-                            hints::NO_LEARNER
-                        ));
-                        announced = true;
-                    }
-                }
-                _ => return Err(CliError::SeveralLearners { learners }),
-            }
-            sleep(RETRY_INTERVAL).await;
+        let resolver = self.resolver();
+        match named {
+            Some(name) => resolver.new_member(name).await,
+            None => resolver.select(|all| only_learner(all, excluded)).await,
         }
     }
 
@@ -394,6 +393,19 @@ impl MemberClient<'_> {
                 problem.detail.push_str(&clause);
             }
         }
+    }
+}
+
+/// Returns the only learner other than `excluded`.
+fn only_learner(members: &[MemberBody], excluded: Option<u64>) -> Result<u64, Unresolved> {
+    let learners = members
+        .iter()
+        .filter(|member| member.role == MemberRole::Learner && Some(member.id) != excluded);
+    let learners: Vec<u64> = learners.map(|member| member.id).collect();
+    match learners[..] {
+        [one] => Ok(one),
+        [] => Err(Unresolved::Pending(CliError::NoLearner)),
+        _ => Err(Unresolved::Failed(CliError::SeveralLearners { learners })),
     }
 }
 

@@ -1,52 +1,48 @@
-//! `highwater member prune`: removes the members that are not in a list of peer addresses.
+//! `highwater member prune`: removes the members that are not in a list of addresses.
 
 use highwater_common::health::Members;
 use highwater_common::wire::{MemberBody, MemberRole};
 use highwater_server::types::Address;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
 
-use super::{MemberClient, RETRY_INTERVAL};
+use super::MemberClient;
 use crate::cli::error::CliError;
+use crate::cli::members::{Unresolved, find, has_address};
 
 impl MemberClient<'_> {
     pub(super) async fn prune(&self, keep: &[Address]) -> Result<(), CliError> {
-        let keep: Vec<String> = keep.iter().map(ToString::to_string).collect();
-        let is_kept =
-            |member: &MemberBody| keep.iter().any(|at| at.eq_ignore_ascii_case(&member.peer));
-        let members = self.list_from_leader().await?;
-        let (kept, mut surplus): (Vec<_>, Vec<_>) = members.iter().cloned().partition(is_kept);
-        let kept = count_voters(&kept);
-        let voters = kept + count_voters(&surplus);
-        if kept * 2 < voters {
-            return Err(CliError::NotPruned { kept, voters });
-        }
+        let resolver = self.resolver();
+        let surplus = resolver.select(|members| surplus(keep, members)).await?;
         if surplus.is_empty() {
             let text = "no member to remove (unchanged)";
             return self.output.data(text, &json!({ "changed": false }));
         }
-        surplus.sort_by_key(|member| removal_order(member, &members));
-        for member in surplus {
-            self.remove(member.id).await?;
+        for node in surplus {
+            self.remove(node).await?;
         }
         Ok(())
     }
+}
 
-    /// Waits for the leader's list of members. A node's own list may be old.
-    async fn list_from_leader(&self) -> Result<Vec<MemberBody>, CliError> {
-        loop {
-            let members = self.retry(async || self.client.members().list().await);
-            let members = members.await?;
-            let mut leader = members.iter().filter(|it| it.role == MemberRole::Leader);
-            if leader.any(|leader| leader.reachable == Some(true)) {
-                return Ok(members);
-            }
-            if self.until <= Instant::now() {
-                return Err(CliError::NoLeader);
-            }
-            sleep(RETRY_INTERVAL).await;
-        }
+/// Returns the ids of the members to remove, in the order of their removal.
+fn surplus(keep: &[Address], members: &[MemberBody]) -> Result<Vec<u64>, Unresolved> {
+    let is_kept = |member: &MemberBody| keep.iter().any(|address| has_address(member, address));
+    let (kept, mut surplus): (Vec<_>, Vec<_>) = members.iter().cloned().partition(is_kept);
+    // The Helm chart also prunes after a scale-up, and lists the pods that have yet to join.
+    if surplus.is_empty() {
+        return Ok(Vec::new());
     }
+    let kept = count_voters(&kept);
+    let voters = count_voters(members);
+    if kept * 2 < voters {
+        return Err(Unresolved::Failed(CliError::NotPruned { kept, voters }));
+    }
+    // A mistyped address would remove the member that it was meant to keep.
+    for address in keep {
+        find(address, members)?;
+    }
+    surplus.sort_by_key(|member| removal_order(member, members));
+    Ok(surplus.iter().map(|member| member.id).collect())
 }
 
 fn count_voters(members: &[MemberBody]) -> usize {

@@ -2,6 +2,7 @@
 
 use super::ALL;
 use crate::deployment::hosts::{DEPLOYMENT, Site, section};
+use crate::support::examples::Example;
 use crate::support::manual::read_page;
 use crate::support::namespaces;
 
@@ -32,13 +33,16 @@ fn distribute_ca_file(site: &Site, command: &str) {
 }
 
 /// Follows the rolling restart for one node, with its checks before and after.
-fn restart_with_checks(site: &Site, host: u8, node: u8) {
+fn restart_with_checks(site: &Site, host: u8) {
     let steps = section(read_page(UPGRADE), "## Rolling restart");
-    let can_stop = steps[0].command.replace("stop 1", &format!("stop {node}"));
-    let wait = &steps.last().unwrap().command;
-    site.sh(&can_stop.replace("highwater", "~/production/cli"));
+    let run = |step: &Example| {
+        let command = step.command.replace("highwater", "~/production/cli");
+        let command = command.replace("http://", "https://");
+        site.sh(&command.replace("127.0.0.1", &format!("10.0.0.{host}")));
+    };
+    run(&steps[0]);
     site.on(&[host], "systemctl restart highwater");
-    site.sh(&wait.replace("highwater", "~/production/cli"));
+    run(steps.last().unwrap());
 }
 
 #[test]
@@ -88,13 +92,15 @@ fn every_check_passes_during_a_rotation_of_the_first_admin_token() {
     let site = Site::deploy();
     site.sh("cp ~/production/admin.token ~/old.token");
     // A node that was reset sends its admin token to the other nodes. Host 3 becomes node 4.
-    site.on(&[3], "systemctl stop highwater");
-    site.sh(&section(read_page(DEPLOYMENT), "### Replace a host")[1].command);
+    let replacement = section(read_page(DEPLOYMENT), "### Replace a host");
+    for step in [0, 2, 3] {
+        site.sh(&replacement[step].command);
+    }
     let steps = section(read_page(SECURITY), "### Rotate the first admin token");
 
     site.sh(&steps[0].command);
-    for (host, node) in [(3, 4), (1, 1), (2, 2)] {
-        restart_with_checks(&site, host, node);
+    for host in [3, 1, 2] {
+        restart_with_checks(&site, host);
     }
     for step in &steps[1..] {
         site.sh(&step.command);
