@@ -22,6 +22,8 @@ mod protocols;
 #[cfg(test)]
 mod replication;
 #[cfg(test)]
+mod runbooks;
+#[cfg(test)]
 mod storage;
 
 /// The shared helpers that this binary uses.

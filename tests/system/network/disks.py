@@ -12,6 +12,10 @@ SOURCE = Path(__file__).resolve().parents[3] / "crates/harness/src/faults.c"
 LIBRARY = SCRATCH / "faults.so"
 
 
+def compile_library() -> None:
+    run("cc", "-shared", "-fPIC", "-o", str(LIBRARY), str(SOURCE), "-ldl")
+
+
 def control_file(node: int) -> Path:
     return SCRATCH / f"disk{node}"
 
@@ -23,7 +27,7 @@ def preload_variables(node: int) -> dict[str, str]:
 
 class Disks:
     def __init__(self) -> None:
-        run("cc", "-shared", "-fPIC", "-o", str(LIBRARY), str(SOURCE), "-ldl")
+        compile_library()
         # The duration of an fsync at each node that has a slow disk.
         self.fsync_ms: dict[int, int] = {}
 
