@@ -6,7 +6,6 @@ line of the output is the result. After a failure, the directory receives the no
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shutil
 import sys
@@ -15,6 +14,7 @@ import traceback
 from pathlib import Path
 
 from harmless import draw_phase, play_phase
+from priority import raise_session_priority
 from scenarios import BY_NAME
 from schedule import Draw, play
 from topology import SCRATCH
@@ -53,13 +53,6 @@ def abort(error: threading.ExceptHookArgs) -> None:
     """Ends the trial if a name server, the delay line or the load fails, because the nodes would get the blame."""
     traceback.print_exception(error.exc_type, error.exc_value, error.exc_traceback)
     os._exit(2)
-
-
-def raise_session_priority() -> None:
-    """Gives this session the priority of this process. With autogroups, `nice` alone counts only within a session."""
-    # The kernel may have no autogroups.
-    with contextlib.suppress(OSError):
-        Path("/proc/self/autogroup").write_text(str(os.nice(0)))
 
 
 def main(program: str, size: str, case: str, phases: str, directory: str) -> int:

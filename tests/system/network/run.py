@@ -21,15 +21,13 @@ from pathlib import Path
 sys.dont_write_bytecode = True
 
 from delay_line import TUN_PATH  # noqa: E402
+from priority import HIGH_PRIORITY  # noqa: E402
 from scenarios import BY_NAME, SCENARIOS  # noqa: E402
 from topology import ISOLATE  # noqa: E402
 
 TOOLS = ("cc", "ip", "tc", "nft", "mount", "nsenter", "setpriv", "setsid", "unshare")
 PATH = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
 CASE_TIMEOUT = 600
-# The model assumes that a running node gets CPU time, even during a build on the same machine. Linux
-# may divide the CPU among sessions before it considers priorities, so each case is also a session of its own.
-HIGH_PRIORITY = ("setsid", "nice", "-n", "-10")
 
 
 @dataclass(frozen=True)

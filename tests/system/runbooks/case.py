@@ -17,6 +17,7 @@ from failure import CommandFailed, Failure
 from history import History
 from manual import Manual
 from plan import draw
+from priority import raise_session_priority
 from topology import SCRATCH
 
 
@@ -39,6 +40,7 @@ def play(history: History) -> None:
 
 def main(program: str, manual: str, timing: str, directory: str, seed: str, *steps: str) -> int:
     threading.excepthook = abort
+    raise_session_priority()
     history = History(program, Manual(Path(manual)), draw(int(seed), steps), timing)
     try:
         play(history)

@@ -19,7 +19,7 @@ from workstation import CLONE, HOME, PRODUCTION, Workstation
 
 # Under these settings, a busy machine causes no election and no timeout. Fewer heartbeats also save CPU time.
 PATIENT_NODE = ["HIGHWATER_HEARTBEAT_MS=250", "HIGHWATER_ELECTION_TIMEOUT_MS=1000"]
-PATIENT_COMMAND = {"HIGHWATER_TIMEOUT": "60s"}
+PATIENT_COMMAND_TIMEOUT = "60s"
 
 
 class History:
@@ -30,7 +30,7 @@ class History:
         self.worker = Worker(ADDRESSES)
         node_variables = PATIENT_NODE if timing == "patient" else []
         self.machines = Machines(program, plan.fsync_ms, node_variables, self.worker.require_grant)
-        self.workstation = Workstation(program, PATIENT_COMMAND if timing == "patient" else {})
+        self.workstation = Workstation(program, PATIENT_COMMAND_TIMEOUT if timing == "patient" else "")
         self.runbooks = Runbooks(manual, self.workstation, self.machines)
 
     def play(self) -> None:

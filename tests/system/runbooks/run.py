@@ -24,6 +24,7 @@ sys.path.append(str(NETWORK_TESTS))
 sys.dont_write_bytecode = True
 
 from plan import STEPS, draw  # noqa: E402
+from priority import HIGH_PRIORITY  # noqa: E402
 from topology import ISOLATE  # noqa: E402
 
 TOOLS = ("bash", "cc", "chroot", "ip", "mount", "nft", "setpriv", "setsid", "tar", "unshare")
@@ -62,8 +63,15 @@ def parse_arguments() -> argparse.Namespace:
 
 def run_seed(seed: int, arguments: argparse.Namespace, directory: Path) -> bool:
     """Prints the result of a seed, and returns whether it has passed."""
-    # Linux may divide the CPU among sessions, so each seed is a session of its own.
-    command = ["setsid", *ISOLATE, sys.executable, "-B", "-u", str(HERE / "case.py"), os.path.realpath(arguments.program)]
+    command = [
+        *HIGH_PRIORITY,
+        *ISOLATE,
+        sys.executable,
+        "-B",
+        "-u",
+        str(HERE / "case.py"),
+        os.path.realpath(arguments.program),
+    ]
     command += [str(arguments.manual), arguments.timing, str(directory), str(seed), *arguments.steps]
     # The user's variables could configure the commands or a proxy.
     environment = {"PATH": PATH, "PYTHONPATH": str(NETWORK_TESTS)}

@@ -21,20 +21,21 @@ CLONE = HOME / "highwater"
 
 
 class Workstation:
-    def __init__(self, program: str, variables: Mapping[str, str]) -> None:
+    def __init__(self, program: str, timeout: str) -> None:
+        """An empty `timeout` leaves each command its default."""
         for name in ("scripts", "target/dist", "target/artifacts"):
             (CLONE / name).mkdir(parents=True)
         (CLONE / "scripts/package").symlink_to("/bin/true")
-        (CLONE / "target/dist/highwater").symlink_to(program)
+        (CLONE / "target/dist/highwater").symlink_to(STAND_INS / "highwater-with-timeout")
         (CLONE / "target/artifacts/highwater.deb").write_text("!<arch>\ndebian-binary")
         path = f"{STAND_INS}:{CLONE / 'target/dist'}:{os.environ['PATH']}"
-        self.variables = {"HOME": str(HOME), "PATH": path, "MACHINES": str(MACHINES), **variables}
+        self.variables = {"HOME": str(HOME), "PATH": path, "MACHINES": str(MACHINES), "PROGRAM": program, "TIMEOUT": timeout}
 
     @contextlib.contextmanager
     def timeout(self, duration: str) -> Iterator[None]:
         """Sets the timeout of the commands."""
         usual = self.variables
-        self.variables = {**usual, "HIGHWATER_TIMEOUT": duration}
+        self.variables = {**usual, "TIMEOUT": duration}
         yield
         self.variables = usual
 
