@@ -10,7 +10,7 @@ from pathlib import Path
 
 from machines import Machines
 from manual import Manual
-from workstation import CLONE, PRODUCTION, Workstation
+from workstation import PRODUCTION, Workstation
 
 CLI = "~/production/cli"
 
@@ -129,6 +129,5 @@ class Runbooks:
         self.run(self.section("backup.md", "Restore").commands(), addresses, directory)
 
     def finish_restore(self, size: int, directory: Path) -> None:
-        shutil.copy(CLONE / "web.token", directory)
         commands = self.section("backup.md", "After the restore").commands()
         self.run((command.replace("--members 3", f"--members {size}") for command in commands), {}, directory)
