@@ -54,6 +54,7 @@ FILES = {
     "bad.csv": "sequence,at_least\np,many\n",
     "floors.csv": "p,5000000\n",
     "counter.csv": "sequence,at_least\ncounter,50\n",
+    "early.csv": "sequence,at_least\nearly,50\n",
     "overrun.csv": "sequence,at_least\ncounter,151\n",
     "smallserial.csv": "sequence,at_least,max_value\nsmallserial,50,32767\n",
     "odd.csv": "sequence,at_least,start,increment\nsharded,51,1,2\n",
@@ -118,6 +119,7 @@ sequence import settings.csv; sequence export p --move; sequence export missing
 lease p --cluster-id 11111111111111111111111111111111; sequence show p --cluster-id 11111111111111111111111111111111
 sequence create 20191231; sequence create 20200101
 sequence purge --prefix 20 --before 20200101 --yes; lease 20191231
+sequence create early; lease early; sequence import early.csv; token rotate u --out bad.csv
 errors shard_conflict; agent --listen 127.0.0.1:0 --reserve 15m --max-age 1s
 wait; lease p --timeout 1ms; lease p --ca-cert bad.csv
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
@@ -146,6 +148,7 @@ NATIVE_COMMANDS = """
 postgres convert first second --native --reserve 1m; postgres convert first second --native --join --prefix none. --yes
 postgres convert first second --native --prefix app. --range 1000 --yes; postgres check first second; postgres check first
 postgres convert first second --renew --yes; postgres convert first --forget postgresql:///missing --dry-run
+postgres convert first --forget unlisted --dry-run
 postgres convert first --forget missing --dry-run; postgres convert first second --table photos --reserve 1m --yes
 postgres uninstall first second --yes; postgres convert first second --native --yes; postgres uninstall first second
 postgres uninstall first second --yes; postgres convert first second --native --prefix app. --join --dry-run
@@ -314,12 +317,14 @@ def error_codes(highwater: Highwater) -> Facts:
         yield from (f"cli error {error['code']}: exit {code}" for code in error["exits"])
 
 
-def planned_values(subject: str, sequences: list[dict[str, Any]]) -> Facts:
+def planned_values(subject: str, plan: dict[str, Any]) -> Facts:
     """Lists the words in the plan of `postgres convert` that a script can compare."""
-    for planned in sequences:
+    for planned in plan["sequences"]:
         for name in ("action", "cluster_change", "mode"):
             if isinstance(planned[name], str):
-                yield f"{subject}.{name} = {planned[name]}"
+                yield f"{subject}.sequences[].{name} = {planned[name]}"
+    for change in plan["other_changes"]:
+        yield f"{subject}.other_changes[].kind = {change['kind']}"
 
 
 def run_command(highwater: Highwater, command: str, **env: str) -> Facts:
@@ -335,7 +340,7 @@ def run_command(highwater: Highwater, command: str, **env: str) -> Facts:
         output = json.loads(line)
         yield from fields(subject, output)
         if command.startswith("postgres convert"):
-            yield from planned_values(f"{subject}.sequences[]", output["sequences"])
+            yield from planned_values(subject, output)
 
 
 def requests(highwater: Highwater, server: str, url: str, cases: list[tuple[str, str, Any]]) -> Facts:

@@ -233,7 +233,12 @@ def write_exports(highwater: Highwater) -> dict[str, Any]:
         node.run("lease all-js 3", "lease all-custom 2", "sequence create public.all-cached --start 5000")
         (highwater.directory / "export.json").write_text(highwater.run("sequence export").stdout)
         node.run("sequence create moved --start 3 --increment 10", "lease moved 4", "sequence retire moved")
-        (highwater.directory / "moved.json").write_text(highwater.run("sequence export moved --move").stdout)
+        node.run("sequence create moved-unused --start 7", "sequence create moved-js --time js", "lease moved-js")
+        node.run("sequence retire moved-unused", "sequence retire moved-js")
+        moved = highwater.run("sequence export moved moved-unused moved-js --move").stdout
+        # A moved counter is an ordinary line of a list.
+        assert [entry["sequence"] for entry in json.loads(moved) if "highwater_state" in entry] == ["moved-js"]
+        (highwater.directory / "moved.json").write_text(moved)
     with node.running_alone("--data-dir imported"):
         node.run("sequence import export.json", "sequence import moved.json")
         return node.state()

@@ -247,6 +247,14 @@ class AddressedShards(RecordedShards):
         self.call("postgres", "check", shard)
         self.assertEqual(self.bounds(shard), bounds)
 
+    def test_forget_unlisted_drops_the_recorded_address_of_a_shard_that_is_gone(self):
+        kept, _ = self.restore_native_shards()
+        self.call("postgres", "check", kept, code=CHECK_FAILED)
+
+        self.convert(kept, "--forget", "unlisted")
+
+        self.call("postgres", "check", kept)
+
     def test_recorded_marks_cover_the_ranges_of_a_shard_that_is_gone(self):
         kept, gone = self.restore_native_shards()
         self.lose_cluster()

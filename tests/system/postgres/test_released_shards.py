@@ -81,16 +81,6 @@ class StartedShards(BandedShards):
                 with self.assertRaisesRegex(psycopg.Error, "the argument of currval is null"):
                     app.execute("SELECT currval(pg_get_serial_sequence('photos', 'id'))")
 
-    def test_convert_reports_and_replaces_the_released_currval(self):
-        shards = self.clone_shards()
-
-        preview = self.call("postgres", "convert", *shards, "--dry-run")
-        self.convert(*shards)
-
-        self.assertIn({"kind": "install_function", "subject": "public.currval(text)"}, preview["other_changes"])
-        self.assert_fails_with("22004", shards[0], "SELECT currval(pg_get_serial_sequence('photos', 'id'))")
-        self.assertEqual(self.call("postgres", "convert", *shards, "--dry-run")["other_changes"], [])
-
     def test_uninstall_drops_the_released_currval(self):
         shards = self.clone_shards()
         functions = "SELECT to_regprocedure('public.currval(text)') IS NOT NULL"
@@ -118,12 +108,41 @@ class StartedShards(BandedShards):
                     self.assert_restarts_in_the_middle(shard)
 
 
+class FirstCurrvalShards(StartedShards):
+    """Adds the case for the `currval(text)` of release 0.12.0, which fails with another code."""
+
+    def test_convert_reports_and_replaces_the_released_currval(self):
+        shards = self.clone_shards()
+
+        preview = self.call("postgres", "convert", *shards, "--dry-run")
+        self.convert(*shards)
+
+        self.assertIn({"kind": "install_function", "subject": "public.currval(text)"}, preview["other_changes"])
+        self.assert_fails_with("22004", shards[0], "SELECT currval(pg_get_serial_sequence('photos', 'id'))")
+        self.assertEqual(self.call("postgres", "convert", *shards, "--dry-run")["other_changes"], [])
+
+
+class NullCodeShards(StartedShards):
+    """Adds the case for the code with which `currval(text)` fails since release 0.13.0."""
+
+    def test_currval_of_null_keeps_its_error_code(self):
+        for name, shard in self.shards.items():
+            with self.subTest(name):
+                self.assert_fails_with("22004", shard, "SELECT currval(pg_get_serial_sequence('photos', 'id'))")
+
+
 def cases_for(archive):
     release = archive.parent.name
-    earlier = {"0.7.0": BufferedShards, "0.8.0": RecordedShards, "0.11.0": BandedShards} | dict.fromkeys(
-        ["0.9.0", "0.10.0", "0.10.1"], AddressedShards
-    )
-    cases = earlier.get(release, StartedShards)
+    earlier = {
+        "0.7.0": BufferedShards,
+        "0.8.0": RecordedShards,
+        "0.9.0": AddressedShards,
+        "0.10.0": AddressedShards,
+        "0.10.1": AddressedShards,
+        "0.11.0": BandedShards,
+        "0.12.0": FirstCurrvalShards,
+    }
+    cases = earlier.get(release, NullCodeShards)
     return type(f"Release {release}", (cases,), {"ARCHIVE": archive})
 
 

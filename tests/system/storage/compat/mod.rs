@@ -42,7 +42,7 @@ fn releases_since(first: &str) -> Vec<String> {
 }
 
 /// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
-/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.12.0. All have later entries in sled, and the last
+/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.13.0. All have later entries in sled, and the last
 /// ones only in the journal. The nodes dial their recorded addresses, so the test runs in a private
 /// network.
 #[tokio::test]
@@ -362,7 +362,7 @@ async fn margins_keep_their_limits_and_leases_continue_above_them() {
     }
 }
 
-/// `export.json` has every kind of sequence. `moved.json` has a retired one that continues here.
+/// `export.json` has every kind of sequence. `moved.json` has retired ones that continue here.
 #[tokio::test]
 async fn exports_import_with_their_settings_marks_and_states() {
     // Earlier releases have no exports.
@@ -379,6 +379,32 @@ async fn exports_import_with_their_settings_marks_and_states() {
 
         fixture.assert_state(&url, expected).await;
         fixture.assert_leases_continue(&url, expected).await;
+    }
+}
+
+/// The counter `moved` in `moved.json` has granted 3, 13, 23 and 33 in its old cluster.
+#[tokio::test]
+async fn import_of_a_moved_counter_reports_early_grants_and_raises_the_mark() {
+    // Earlier releases write a moved counter like any other export, whose import has no such check.
+    for release in releases_since("0.13.0") {
+        let fixture = Fixture::unpack(&release, &["exports", "files"]);
+        let (_node, url) = fixture.start_node("imported", &[]).await;
+        let sequence = format!("{url}/v1/sequences/moved");
+        let settings = json!({"start": 3, "increment": 10}).to_string();
+        send("PUT", &format!("{sequence}?timeout=60s"), &settings, &[]).await;
+        let leases = format!("{sequence}/leases?timeout=60s");
+        let early = send("POST", &leases, "", &[]).await.json();
+        assert_fields(&early, &json!({"first": 3}));
+
+        let import = ["sequence", "import", &fixture.argument("moved.json")];
+        let options = ["--json", "--url", &url, "--timeout", "60s"];
+        let imported = highwater(&[&import[..], &options].concat());
+
+        assert_eq!(imported.exit, 4, "{}", imported.err);
+        let report = serde_json::from_str(&imported.out).unwrap();
+        assert_fields(&report, &json!({"granted_early": ["moved"]}));
+        let next = send("POST", &leases, "", &[]).await.json();
+        assert_fields(&next, &json!({"first": 43}));
     }
 }
 
