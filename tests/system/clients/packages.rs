@@ -20,6 +20,8 @@ macro_rules! python_tests {
 python_tests! {
     python_clients_and_fakes_return_the_same_results: "test_parity",
     orm_does_not_start_a_sequence_below_stored_ids: "test_first_use",
+    http_recipe_survives_leader_kills_and_a_rolling_restart: "test_http_recipe.Restarts",
+    http_recipe_handles_each_kind_of_failure: "test_http_recipe.Failures",
     node_client_tests_pass_with_nodes: "test_node_client.WithNodes",
     node_client_tests_pass_without_nodes: "test_node_client.WithoutNodes",
 
