@@ -33,6 +33,38 @@ func TestMisplacedTokenOrPasswordIsNotShown(t *testing.T) {
 	}
 }
 
+func TestMissingFileIsNamedUnlessItsPathMayBeASecret(t *testing.T) {
+	urls := []string{"https://node.invalid"}
+	replacer := strings.NewReplacer("BASE64", "Zm9vYmFyMDEyMzQ1/Njc4OWFiY2RlZmdoaWprbG1ub3A", "DIR", t.TempDir())
+	for _, each := range []struct {
+		form                    string
+		isTokenShown, isCAShown bool
+	}{
+		{"DIR/worker.token", true, true},
+		{"./worker.token", true, true},
+		{"DIR/no-mount/highwater/production/worker-token", true, true},
+		{"./no-mount/rootCA.pem", true, true},
+		{"no-mount/ca.crt", false, true},
+		{"missing.crt", false, true},
+		{"/no-mount/ca.crt", false, true},
+		{"BASE64", false, false},
+		{"/2RPEsV0mn69M1lagOfZV026PSVbtZHT", false, false},
+		{"./BASE64", false, false},
+		{"DIR/BASE64", false, false},
+		{"./c2Vj/cmV0+w==", false, false},
+		{"DIR/no-mount/0123456789abcdef0123456789abcdef", false, false},
+		{"-----BEGIN PRIVATE KEY-----\nBASE64\n-----END PRIVATE KEY-----", false, false},
+	} {
+		path := replacer.Replace(each.form)
+		isShown := func(config Config) bool {
+			err := fails(t, errorOf(New(config)), ErrInvalid, fs.ErrNotExist)
+			return strings.Contains(err.Error(), path[len(path)-8:])
+		}
+		shown := []any{each.form, isShown(Config{URLs: urls, TokenFile: path}), isShown(Config{URLs: urls, CAFile: path})}
+		equal(t, shown, []any{each.form, each.isTokenShown, each.isCAShown})
+	}
+}
+
 func TestInvalidConfigurationIsRejectedWithoutShowingSecrets(t *testing.T) {
 	configs := []Config{
 		{Timeout: 5}, {Timeout: time.Hour}, {ClusterID: "a"}, {RangeMin: -1}, {RangeMin: 5, RangeMax: 4},

@@ -14,12 +14,27 @@ import (
 	"sync/atomic"
 )
 
-const readBytesMax = 1 << 20
+const (
+	readBytesMax = 1 << 20
+	// base64BytesMin is the length from which a part of a path may be a secret in base64.
+	base64BytesMin = 24
+)
+
+type fileKind string
+
+const (
+	tokenKind fileKind = "token file"
+	caKind    fileKind = "CA file"
+)
 
 var (
 	secretPattern = regexp.MustCompile(`^[!-~]+$`)
 	// tokenPattern matches a generated token, or enough of it to guess the rest.
 	tokenPattern = regexp.MustCompile(`hwt_[0-9A-Za-z]{32,}`)
+	// unlikePathPattern matches a character that is rare in paths, or one long word.
+	unlikePathPattern = regexp.MustCompile(`[^\w ./@~[:^ascii:]-]|[^/.]{32}`)
+	// base64Pattern matches text that has capitals and no dot.
+	base64Pattern = regexp.MustCompile(`^[^.]*[A-Z][^.]*$`)
 )
 
 // reloadable is a value from a file that may be replaced while the client runs. Once a read has
@@ -93,7 +108,7 @@ func readToken(secret, path string) (string, *Error) {
 	case path != "":
 		content, info, err := readSmallFile(path)
 		if err != nil {
-			return "", unreadable("token file", path, err)
+			return "", unreadable(tokenKind, path, err)
 		}
 		if !isPrivate(info) {
 			const hint = "run chmod 600 on it, make this process's user its owner, and rotate the token"
@@ -116,7 +131,7 @@ func readRoots(path string) (*x509.CertPool, *Error) {
 	}
 	content, _, err := readSmallFile(path)
 	if err != nil {
-		return nil, unreadable("CA file", path, err)
+		return nil, unreadable(caKind, path, err)
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(content) {
@@ -125,12 +140,36 @@ func readRoots(path string) (*x509.CertPool, *Error) {
 	return roots, nil
 }
 
-// unreadable describes a failed read. The path may be the secret itself, unless the file or its
-// directory exists.
-func unreadable(kind, path string, err error) *Error {
+// isPrintable reports whether an error may repeat a path. The value may be a secret instead.
+func isPrintable(kind fileKind, path string) bool {
 	exists := func(name string) bool { _, err := os.Stat(name); return err == nil }
+	if exists(path) {
+		return true
+	}
+	const separators = "/" + string(filepath.Separator)
+	parent, _ := filepath.Split(path)
+	// The root does not count, because base64 can start with a slash.
+	isRoot := func(name string) bool { return strings.Trim(name[len(filepath.VolumeName(name)):], separators) == "" }
+	directory := parent
+	for !isRoot(directory) && !exists(directory) {
+		directory, _ = filepath.Split(strings.TrimRight(directory, separators))
+	}
+	if !isRoot(directory) && directory == parent {
+		return true
+	}
+	if isRoot(directory) && kind == tokenKind {
+		return false
+	}
+	// A secret can contain slashes, so it may look like missing directories.
+	missing := filepath.ToSlash(path[len(directory):])
+	isBase64 := len(missing) >= base64BytesMin && base64Pattern.MatchString(missing)
+	return !isBase64 && !unlikePathPattern.MatchString(missing)
+}
+
+// unreadable describes a failed read.
+func unreadable(kind fileKind, path string, err error) *Error {
 	shown := "<not shown: may be a secret instead of a path>"
-	if directory, _ := filepath.Split(path); exists(path) || strings.Trim(directory, "/") != "" && exists(directory) {
+	if isPrintable(kind, path) {
 		shown = tokenPattern.ReplaceAllString(path, "hwt_***")
 	}
 	// The system's error repeats the path.

@@ -6,7 +6,7 @@
 import { X509Certificate } from "node:crypto";
 import { closeSync, existsSync, fstatSync, openSync, readFileSync, type Stats } from "node:fs";
 import { open, stat } from "node:fs/promises";
-import { parse } from "node:path";
+import { parse, sep } from "node:path";
 
 import { now } from "./clock.js";
 import type { Signal } from "./options.js";
@@ -15,6 +15,10 @@ import { Task } from "./task.js";
 const FILE_BYTES_MAX = 1024 * 1024;
 /** A generated token, or enough of it to guess the rest. */
 const TOKEN = /hwt_[0-9A-Za-z]{32,}/g;
+/** The forms of a secret: a character that is rare in paths, one long word, or base64, which has capitals and no dot. */
+const SECRET = /[^\w ./@~\u0080-\uffff-]|[^/.]{32}|^(?=.*[A-Z])[^.]{24,}$/;
+
+type FileKind = "token file" | "CA file";
 
 interface Content {
   readonly text: string;
@@ -109,11 +113,18 @@ export function redact(text: string): string {
   return text.replace(TOKEN, "hwt_***");
 }
 
-/** Returns a path for a message. The value may be the secret itself, unless the file or its directory exists. */
-function printablePath(path: string): string {
-  const { dir, root } = parse(path);
-  const isPath = existsSync(path) || (dir !== root && existsSync(dir));
-  return isPath ? redact(path) : "<not shown: may be a secret instead of a path>";
+/** Returns whether an error may repeat a path. The value may be a secret instead. */
+function isPrintable(path: string, kind: FileKind): boolean {
+  if (existsSync(path)) return true;
+  const { dir: parent, root } = parse(path);
+  let directory = parent;
+  while (directory.length > root.length && !existsSync(directory + sep)) directory = parse(directory).dir;
+  // The root does not count, because base64 can start with a slash.
+  const hasAncestor = parse(directory).base !== "";
+  if (hasAncestor && directory === parent) return true;
+  if (!hasAncestor && kind === "token file") return false;
+  // A secret can contain slashes, so it may look like missing directories.
+  return !SECRET.test(path.slice(directory.length).replaceAll(sep, "/"));
 }
 
 function versionOf({ ino, mtimeMs, size }: Stats): string {
@@ -125,14 +136,14 @@ function checkSize(status: Stats): Stats {
   return status;
 }
 
-function readFirst(path: string, kind: string): Content {
+function readFirst(path: string, kind: FileKind): Content {
   let descriptor: number | undefined;
   try {
     descriptor = openSync(path, "r");
     const status = checkSize(fstatSync(descriptor));
     return { text: readFileSync(descriptor, "utf8"), status };
   } catch (cause) {
-    const shown = printablePath(path);
+    const shown = isPrintable(path, kind) ? redact(path) : "<not shown: may be a secret instead of a path>";
     // The system's error repeats the path.
     if (shown !== path) throw new Error(`cannot read the ${kind} ${shown}: ${(cause as NodeJS.ErrnoException).code}`);
     throw new Error(`cannot read the ${kind} ${path}: ${(cause as Error).message}`, { cause });

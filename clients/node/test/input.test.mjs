@@ -73,6 +73,33 @@ test("a misplaced token or password is not shown", () => {
   }
 });
 
+test("a missing file is named unless its path may be a secret", () => {
+  const base64 = "Zm9vYmFyMDEyMzQ1/Njc4OWFiY2RlZmdoaWprbG1ub3A";
+  // Columns: the value, and whether it is shown for a token file and for a CA file.
+  for (const [form, tokenFile, caFile] of [
+    ["DIR/worker.token", true, true],
+    ["./worker.token", true, true],
+    ["DIR/no-mount/highwater/production/worker-token", true, true],
+    ["./no-mount/rootCA.pem", true, true],
+    ["no-mount/ca.crt", false, true],
+    ["missing.crt", false, true],
+    ["/no-mount/ca.crt", false, true],
+    ["BASE64", false, false],
+    ["/2RPEsV0mn69M1lagOfZV026PSVbtZHT", false, false],
+    ["./BASE64", false, false],
+    ["DIR/BASE64", false, false],
+    ["./c2Vj/cmV0+w==", false, false],
+    ["DIR/no-mount/0123456789abcdef0123456789abcdef", false, false],
+    ["-----BEGIN PRIVATE KEY-----\nBASE64\n-----END PRIVATE KEY-----", false, false],
+  ]) {
+    const path = form.replace("BASE64", base64).replace("DIR", directory());
+    for (const [option, isShown] of Object.entries({ tokenFile, caFile })) {
+      const isExpected = (error) => inspect(error).includes(path.slice(-8)) === isShown;
+      assert.throws(() => new Client(NODE, { [option]: path }), isExpected, `${option} ${form}`);
+    }
+  }
+});
+
 test("invalid arguments reject the call and change nothing", async () => {
   const client = new FakeCluster().client();
   await client.createSequence("photos");

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import ssl
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from ._jobs import Job
 from ._runtime import Scheduler, now, seconds_until
@@ -14,6 +14,8 @@ from ._runtime import Scheduler, now, seconds_until
 _CA_CHECK_WAIT_MAX = 0.2
 # A generated token, or enough of it to guess the rest.
 _TOKEN = re.compile(r"hwt_[0-9A-Za-z]{32,}")
+# The forms of a secret: a character that is rare in paths, one long word, or base64, which has capitals and no dot.
+_SECRET = re.compile(r"[^\w ./@~\x80-\U0010ffff-]|[^/.]{32}|^(?=.*[A-Z])[^.]{24,}$")
 _HIDDEN_PATH = "<not shown: may be a secret instead of a path>"
 
 
@@ -22,14 +24,29 @@ def redact(text: str) -> str:
     return _TOKEN.sub("hwt_***", text)
 
 
-def _stat(path: str, setting: str) -> os.stat_result:
-    """Returns a file's status. The error has the path only if its directory exists, because it may be a secret."""
+def _is_printable(path: str, kind: Literal["token", "CA"]) -> bool:
+    """Returns whether an error may repeat the path of a missing file. The value may be a secret instead of a path."""
+    parent = directory = os.path.dirname(path)
+    while directory != os.path.dirname(directory) and not os.path.isdir(directory):
+        directory = os.path.dirname(directory)
+    # The root does not count, because base64 can start with a slash.
+    has_ancestor = directory != os.path.dirname(directory)
+    if has_ancestor and directory == parent:
+        return True
+    if not has_ancestor and kind == "token":
+        return False
+    # A secret can contain slashes, so it may look like missing directories.
+    return not _SECRET.search(path[len(directory) :].replace(os.sep, "/"))
+
+
+def _stat(path: str, kind: Literal["token", "CA"]) -> os.stat_result:
+    """Returns a file's status. The error omits a path that may be a secret."""
     try:
         return os.stat(path)
     except OSError as error:
-        number, reason = error.errno, f"cannot read {setting}: {error.strerror}"
-    directory = os.path.dirname(path)
-    shown = redact(str(path)) if directory.strip("/") and os.path.isdir(directory) else _HIDDEN_PATH
+        number, reason = error.errno, f"cannot read the {kind} file: {error.strerror}"
+    text = os.fsdecode(path)
+    shown = redact(text) if _is_printable(text, kind) else _HIDDEN_PATH
     raise OSError(number, reason, shown)  # outside the handler, so that it has no context
 
 
@@ -64,7 +81,7 @@ class Token:
 
 def _read_token(path: str) -> str:
     """Reads a token file that other users cannot access. A file that root owns may be readable by its group."""
-    _stat(path, "the token file")
+    _stat(path, "token")
     with open(path, encoding="ascii") as file:
         status = os.fstat(file.fileno())
         if os.name == "posix" and status.st_mode & (0o077 if status.st_uid else 0o037):
@@ -100,7 +117,7 @@ class TrustStore:
     def load(self) -> ssl.SSLContext:
         """Reads the file in the calling thread, unless it is unchanged."""
         loaded = self._loaded
-        status = _stat(self._file, "the CA file") if self._file else None
+        status = _stat(self._file, "CA") if self._file else None
         version = (status.st_mtime_ns, status.st_ino) if status else (0, 0)
         if loaded is None or loaded.version != version:
             self._loaded = loaded = _LoadedContext(version, ssl.create_default_context(cafile=self._file))

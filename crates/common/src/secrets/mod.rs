@@ -3,10 +3,12 @@
 //! A secret file must not be accessible to other users. On Windows this is neither checked nor
 //! ensured. Nothing in this module prints a secret, not even in `Debug` output or errors.
 
+mod paths;
 mod redaction;
 mod token;
 
-pub use redaction::{printable_path, redact};
+pub use paths::{FileKind, printable_path};
+pub use redaction::redact;
 pub use token::{PREFIX as TOKEN_PREFIX, TokenSecret, TokenSecretError};
 
 use std::fs::{self, File};
@@ -30,7 +32,7 @@ pub const MODE_ADVICE: &str = "if this process's user owns it, run chmod 600 on 
 /// if other users can access the file, or if it is larger than `SECRET_BYTES_MAX`.
 pub(crate) fn read(path: &Path) -> Result<String, SecretError> {
     let unreadable = |source| SecretError::Unreadable {
-        path: printable_path(path),
+        path: printable_path(path, FileKind::Secret),
         source,
     };
     let file = File::open(path).map_err(unreadable)?;
@@ -87,7 +89,7 @@ pub fn read_or_create_token(path: &Path) -> Result<TokenSecret, SecretError> {
         Err(SecretError::Unwritable { source, .. })
             if source.kind() != ErrorKind::AlreadyExists =>
         {
-            let path = printable_path(path);
+            let path = printable_path(path, FileKind::Secret);
             Err(SecretError::Unwritable { path, source })
         }
         _ => read_token(path),

@@ -2,24 +2,12 @@
 //! of its file's path. Errors repeat such input, and end up in logs.
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
 
 use super::token::PREFIX;
 
 /// The number of digits after the prefix from which text is treated as a token. A truncated token
 /// with fewer digits lacks more than 64 random bits. A file name such as `hwt_worker` is shorter.
 const TOKEN_DIGITS_MIN: usize = 32;
-
-/// Returns the path of a secret's file for a message. The value may be the secret itself, unless
-/// the file or its directory exists. The root does not count, because base64 can start with `/`.
-#[must_use]
-pub fn printable_path(path: &Path) -> PathBuf {
-    let directory = path.parent().filter(|it| it.parent().is_some());
-    if path.exists() || directory.is_some_and(Path::is_dir) {
-        return redact(&path.to_string_lossy()).into();
-    }
-    "<not shown: may be a secret instead of a path>".into()
-}
 
 /// Returns the text without the digits of its tokens and the passwords of its URLs. JSON stays
 /// valid.

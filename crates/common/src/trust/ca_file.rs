@@ -12,7 +12,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error as TlsError, SignatureScheme};
 
 use super::{TrustError, read_bounded, root_store, verifier};
-use crate::secrets::printable_path;
+use crate::secrets::{FileKind, printable_path};
 use crate::sync::IgnorePoison as _;
 
 /// The time from the start of a check of the file after which a handshake uses the known CAs.
@@ -120,7 +120,7 @@ impl LoadedCaFile {
         // Take the version before reading, so that a concurrent change triggers another reload.
         let file_version = file_version(path);
         let unreadable = |source| TrustError::Unreadable {
-            path: printable_path(path),
+            path: printable_path(path, FileKind::Certificate),
             source,
         };
         let pem = File::open(path)

@@ -4,31 +4,37 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use highwater_common::{platform, secrets, trust};
+use highwater_common::secrets::{FileKind, printable_path};
+use highwater_common::{platform, trust};
 
 use super::SecurityError;
 
 /// Reads the certificate file that `flag` names.
 pub(super) fn read(path: &Path, flag: &'static str) -> Result<Vec<u8>, SecurityError> {
     let read = File::open(path).and_then(trust::read_bounded);
-    read.map_err(unreadable(path, flag))
+    read.map_err(unreadable(path, FileKind::Certificate, flag))
 }
 
 /// Reads the secret file that `flag` names. Rejects it if other users can read it.
 pub(super) fn read_secret(path: &Path, flag: &'static str) -> Result<Vec<u8>, SecurityError> {
-    let file = File::open(path).map_err(unreadable(path, flag))?;
+    let unreadable = unreadable(path, FileKind::Secret, flag);
+    let file = File::open(path).map_err(&unreadable)?;
     // Check the open file rather than the path, which may refer to another file by now.
-    let metadata = file.metadata().map_err(unreadable(path, flag))?;
+    let metadata = file.metadata().map_err(&unreadable)?;
     if let Some(mode) = platform::insecure_mode(&metadata) {
         let path = path.to_owned();
         return Err(SecurityError::UnsafePermissions { path, mode });
     }
-    trust::read_bounded(file).map_err(unreadable(path, flag))
+    trust::read_bounded(file).map_err(unreadable)
 }
 
-fn unreadable(path: &Path, flag: &'static str) -> impl FnOnce(io::Error) -> SecurityError {
+fn unreadable(
+    path: &Path,
+    kind: FileKind,
+    flag: &'static str,
+) -> impl Fn(io::Error) -> SecurityError {
     move |cause| {
-        let path = secrets::printable_path(path);
+        let path = printable_path(path, kind);
         match cause.kind() {
             io::ErrorKind::FileTooLarge => SecurityError::TooLarge { path },
             _ => SecurityError::Unreadable { path, flag, cause },

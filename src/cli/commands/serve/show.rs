@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::{Arg, ArgMatches, Args as _, Command};
-use highwater_common::secrets::printable_path;
+use highwater_common::secrets::{FileKind, printable_path};
 use highwater_server::config::{ClusterMode, Config};
 use highwater_server::node;
 use highwater_server::types::Address;
@@ -32,7 +32,12 @@ reason that may be temporary, such as a host name that does not resolve";
 /// The settings whose default is in the cluster file, if there is one.
 const CLUSTER_FILE_SETTINGS: [&str; 4] = ["listen", "peer-listen", "advertise", "peer-advertise"];
 /// The endings of the settings that name the file of a token, a secret, a key or a certificate.
-const CREDENTIAL_FILES: [&str; 4] = ["_file", "_key", "_cert", "_ca"];
+const CREDENTIAL_FILES: [(&str, FileKind); 4] = [
+    ("_file", FileKind::Secret),
+    ("_key", FileKind::Secret),
+    ("_cert", FileKind::Certificate),
+    ("_ca", FileKind::Certificate),
+];
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -120,8 +125,9 @@ fn parsed(arg: &Arg, matches: &ArgMatches) -> Option<Value> {
         return Some(items.collect());
     }
     let text = items.next()?;
-    if CREDENTIAL_FILES.iter().any(|ending| id.ends_with(ending)) {
-        return Some(json!(printable_path(Path::new(&*text))));
+    let mut files = CREDENTIAL_FILES.into_iter();
+    if let Some((_, kind)) = files.find(|(ending, _)| id.ends_with(ending)) {
+        return Some(json!(printable_path(Path::new(&*text), kind)));
     }
     if matches!(arg.get_value_names(), Some([name]) if name == "N") {
         return text.parse::<u64>().ok().map(Value::from);

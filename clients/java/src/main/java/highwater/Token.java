@@ -57,18 +57,6 @@ final class Token {
         return GENERATED.matcher(text).replaceAll("hwt_***");
     }
 
-    /** Describes a failed read. The path may be the secret itself, unless the file or its directory exists. */
-    static IOException unreadable(String what, Path file, Exception error) {
-        Path directory = file.getParent();
-        boolean isPath = Files.exists(file)
-                || directory != null && directory.getNameCount() > 0 && Files.isDirectory(directory);
-        String shown = isPath ? redact(file.toString()) : "<not shown: may be a secret instead of a path>";
-        // The system's error repeats the path.
-        Exception cause = shown.equals(file.toString()) ? error : null;
-        String reason = cause == null ? error.getClass().getName() : cause.toString();
-        return new IOException("cannot read " + what + " " + shown + ": " + reason, cause);
-    }
-
     private static String read(Path file) {
         try (var input = Files.newInputStream(file)) {
             if (file.getFileSystem().supportedFileAttributeViews().contains("unix")) {
@@ -82,7 +70,7 @@ final class Token {
             }
             return check(new String(input.readNBytes(FILE_BYTES_MAX), ISO_8859_1), file.toString());
         } catch (IOException error) {
-            IOException described = unreadable("the token file", file, error);
+            IOException described = CredentialFile.TOKEN.unreadable(file, error);
             throw new IllegalArgumentException(described.getMessage(), described.getCause());
         }
     }

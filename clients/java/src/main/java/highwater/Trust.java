@@ -44,7 +44,7 @@ final class Trust {
         try {
             reload();
         } catch (IOException | GeneralSecurityException error) {
-            throw Token.unreadable("PEM certificates from the CA file", file, error);
+            throw CredentialFile.CA.unreadable(file, error);
         }
     }
 

@@ -89,6 +89,36 @@ class InputTest extends Support {
     }
 
     @Test
+    void missingFileIsNamedUnlessItsPathMayBeASecret() {
+        record Case(String form, boolean isTokenShown, boolean isCaShown) {}
+        String base64 = "Zm9vYmFyMDEyMzQ1/Njc4OWFiY2RlZmdoaWprbG1ub3A";
+        String url = "https://node.invalid";
+
+        for (Case expected : List.of(
+                new Case("DIR/worker.token", true, true),
+                new Case("./worker.token", true, true),
+                new Case("DIR/no-mount/highwater/production/worker-token", true, true),
+                new Case("./no-mount/rootCA.pem", true, true),
+                new Case("no-mount/ca.crt", false, true),
+                new Case("missing.crt", false, true),
+                new Case("/no-mount/ca.crt", false, true),
+                new Case("BASE64", false, false),
+                new Case("/2RPEsV0mn69M1lagOfZV026PSVbtZHT", false, false),
+                new Case("./BASE64", false, false),
+                new Case("DIR/BASE64", false, false),
+                new Case("./c2Vj/cmV0+w==", false, false),
+                new Case("DIR/no-mount/0123456789abcdef0123456789abcdef", false, false),
+                new Case("-----BEGIN PRIVATE KEY-----\nBASE64\n-----END PRIVATE KEY-----", false, false))) {
+            String path = expected.form().replace("BASE64", base64).replace("DIR", directory.toString());
+            String end = path.substring(path.length() - 8);
+            String token = assertInvalid(builder(url).tokenFile(Path.of(path))::build).getMessage();
+            String ca = assertInvalid(builder(url).caFile(Path.of(path))::build).getMessage();
+
+            assertEquals(expected, new Case(expected.form(), token.contains(end), ca.contains(end)));
+        }
+    }
+
+    @Test
     void unusableCredentialsAreRejectedWithoutShowingSecrets() throws Exception {
         Path file = Files.writeString(directory.resolve("token"), "secret\n");
         Files.setPosixFilePermissions(file, PosixFilePermissions.fromString("rw-r--r--"));
