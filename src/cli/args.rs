@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use highwater_client::{Client, ClientBuilder, ClientError, Consistency, ListQuery};
-use highwater_common::secrets::TokenSecret;
 use highwater_common::sequence::{RangeCount, RangeError, SequenceName};
 use highwater_common::shell::quote;
 use highwater_common::wire::ProblemCode;
@@ -114,11 +113,6 @@ impl Connect {
     /// Works like [`Connect::client`], but the client's handles cover an outage of this length.
     pub(super) fn client_with_reserve(&self, reserve: Duration) -> Result<Client, CliError> {
         Ok(self.pin().apply(self.builder().reserve(reserve))?.build()?)
-    }
-
-    /// Works like [`Connect::client`], but the client presents `token` instead of `--token-file`.
-    pub(super) fn client_with_token(&self, token: TokenSecret) -> Result<Client, CliError> {
-        Ok(self.pin().apply(self.builder().token(token))?.build()?)
     }
 
     /// Returns a client for reading the cluster's status, which the caller compares with the pin.

@@ -133,6 +133,7 @@ impl CliError {
     pub(super) fn diagnostic(&self) -> Diagnostic {
         match self {
             Self::Usage { diagnostic, .. }
+            | Self::TokenConflict { diagnostic }
             | Self::AfterChange { diagnostic, .. }
             | Self::Input { diagnostic, .. }
             | Self::BackupKept { diagnostic }

@@ -104,6 +104,9 @@ pub(super) enum CliError {
         /// The place of the secret, and the next step.
         kept: String,
     },
+    /// A token differs from its declaration with `--secret-file`.
+    #[error("{diagnostic}")]
+    TokenConflict { diagnostic: Diagnostic },
     /// A command failed after it had made a change, which the diagnostic names.
     #[error("{diagnostic}")]
     AfterChange {
@@ -308,6 +311,7 @@ impl CliError {
             Self::UnfinishedChange { error, .. } | Self::UnconfirmedSecret { error, .. } => {
                 client_exit(error)
             }
+            Self::TokenConflict { .. } => Exit::Conflict,
             Self::Usage { .. }
             | Self::SeveralLearners { .. }
             | Self::Nodes(_)
@@ -383,6 +387,7 @@ impl CliError {
                 client_error_code(error)
             }
             Self::Usage { .. } | Self::Nodes(BuildError::Deadline { .. }) => "usage",
+            Self::TokenConflict { .. } => ProblemCode::TokenExists.name(),
             Self::Nodes(BuildError::Token(_)) => "invalid_token_file",
             Self::Nodes(BuildError::Authorities(_)) => "invalid_ca_file",
             Self::Nodes(_) => "invalid_url",

@@ -1,8 +1,10 @@
-//! `highwater token`: manages API tokens. Secrets are generated locally, and only their hashes are
-//! sent to the cluster.
+//! `highwater token`: manages API tokens. Secrets are generated or read locally, and only their
+//! hashes are sent to the cluster.
 
+mod declared_secret;
 mod new_secret;
 mod old_secret;
+mod secret_role;
 
 use std::io::ErrorKind;
 use std::num::{NonZeroU32, NonZeroU64};
@@ -17,7 +19,9 @@ use highwater_common::sequence::{Scope, Scopes, TokenLimits, TokenName};
 use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
 use highwater_server::table::TokenHash;
 use serde_json::json;
+use tokio::time::Instant;
 
+use self::declared_secret::DeclaredSecret;
 use self::new_secret::NewSecret;
 use self::old_secret::OldSecret;
 use crate::cli::args::{Connect, block_on, parse_duration};
@@ -43,7 +47,8 @@ Examples:
   highwater init                   once, before a new cluster's first start
   highwater serve --admin-token-file admin.token
 
-Use the same file on all nodes.";
+Use the same file on all nodes. A generated secret also works as the
+--secret-file of highwater token create and highwater token rotate.";
 const CREATE_EXAMPLES: &str = "\
 Examples:
   highwater token create worker-7 --scope 'lease:photos*' --out worker-7.token
@@ -51,10 +56,14 @@ Examples:
   highwater token create nightly --scope backup
   highwater token create operator --scope admin
   highwater token create web --scope lease:visits --ids-per-second 1000
+  highwater token create api --scope lease:orders --secret-file api.token
 
 Scopes: read (everything except backups and tokens), lease:NAME, lease:PREFIX*,
 backup and admin. The secret goes to standard output or --out. The cluster
-stores only its hash, so the secret cannot be shown again.";
+stores only its hash, so the secret cannot be shown again.
+
+With --secret-file, a repeat changes nothing and exits with 0. The exit code is
+4 if the token has another secret, other scopes or other limits.";
 const LIST_EXAMPLES: &str = "\
 Examples:
   highwater token list
@@ -66,13 +75,15 @@ const ROTATE_EXAMPLES: &str = "\
 Examples:
   highwater token rotate worker-7 --out worker-7.token
   highwater token rotate worker-7 --overlap 7d
+  highwater token rotate api --secret-file api.token
 
 Both secrets are valid during the overlap. A client that uses a token file
 reloads it when the old secret is rejected. A token keeps only one old secret,
 so a second rotation during an overlap needs --force.
 
 If the outcome is unknown (exit code 7), the new secret may be in force. The
-command then prints it, or keeps it in a new file next to the --out file.";
+command then prints it, or keeps it in a new file next to the --out file.
+With --secret-file, repeat the command instead: a repeat changes nothing.";
 const SEQUENCE_LIMIT_EXAMPLES: &str = "\
 Examples:
   highwater token sequence-limit worker-7
@@ -95,7 +106,7 @@ pub(in crate::cli) struct Args {
 
 #[derive(Debug, Subcommand)]
 enum TokenCommand {
-    /// Generate an admin token for --admin-token-file, without contacting a node
+    /// Generate a secret, such as the first admin token, without contacting a node
     #[command(after_help = GENERATE_EXAMPLES)]
     Generate {
         /// File to create, readable only by its owner; it must not exist
@@ -183,7 +194,7 @@ struct RotateArgs {
     connect: Connect,
 }
 
-/// The lifetime and destination of a new secret.
+/// The lifetime of a new secret, and its source or destination.
 #[derive(Debug, clap::Args)]
 struct SecretArgs {
     /// Lifetime of the secret [default: unlimited for a new token, the previous lifetime for a
@@ -193,6 +204,10 @@ struct SecretArgs {
     /// Write the secret to this file, readable only by its owner, instead of standard output
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    /// Register the secret in this file instead of generating one; must be readable only by its
+    /// owner
+    #[arg(long, value_name = "FILE", conflicts_with = "out")]
+    secret_file: Option<PathBuf>,
 }
 
 pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
@@ -201,7 +216,7 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
             let draft = StagedSecret::write(&out, TokenSecret::generate().reveal());
             let placed = draft.and_then(StagedSecret::install);
             placed.map_err(BuildError::Token)?;
-            let text = format_args!("admin token written to {}", out.display());
+            let text = format_args!("secret written to {}", out.display());
             output.data(text, &json!({"file": out}))?;
         }
         TokenCommand::Create(args) => create(args, output)?,
@@ -215,6 +230,7 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
             let token = connect.read(output, |client| {
                 Ok(block_on(async { client.tokens().get(&name).await })??)
             })?;
+            let token = without_hashes(token);
             output.data(table(std::slice::from_ref(&token)), &token)?;
         }
         TokenCommand::Rotate(args) => rotate(&args, output)?,
@@ -264,11 +280,15 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
             lease_max: args.lease_max,
             connections: args.connections,
         }),
-        expires_in_seconds: None,
+        expires_in_seconds: args.secret.expires_in.map(|time| time.as_secs()),
         overlap_seconds: None,
     };
     let client = args.connect.client()?;
-    NewSecret::generate(&args.secret, &args.connect)?.issue(&client, &name, request, output)
+    if let Some(path) = &args.secret.secret_file {
+        return DeclaredSecret::read(path, &name, &client)?.create(request, output);
+    }
+    let new_secret = NewSecret::generate(&args.secret, &args.connect)?;
+    new_secret.issue(&client, Instant::now(), &name, request, output)
 }
 
 fn rotate(args: &RotateArgs, output: &Output) -> Result<(), CliError> {
@@ -276,29 +296,34 @@ fn rotate(args: &RotateArgs, output: &Output) -> Result<(), CliError> {
         hash: String::new(),
         scopes: None,
         limits: None,
-        expires_in_seconds: None,
+        expires_in_seconds: args.secret.expires_in.map(|time| time.as_secs()),
         overlap_seconds: Some(args.overlap.as_secs()),
     };
     let client = args.connect.client()?;
-    let mut new_secret = NewSecret::generate(&args.secret, &args.connect)?;
-    let old_secret = OldSecret::read(args)?;
+    if let Some(path) = &args.secret.secret_file {
+        return DeclaredSecret::read(path, &args.name, &client)?.rotate(args, request, output);
+    }
+    let new_secret = NewSecret::generate(&args.secret, &args.connect)?;
+    let old_secret = OldSecret::read(&args.name, args.secret.out.as_deref())?;
+    let began = Instant::now();
     if !args.force || old_secret.is_some() {
         let token = block_on(client.tokens().get(&args.name))??;
+        // Check the file first, so that a command for the wrong cluster gets no advice to force it.
+        if let Some(old_secret) = old_secret {
+            old_secret.check(&client, &token, began)?;
+        }
         if !args.force {
             reject_overlap(&token)?;
         }
-        if let Some(old_secret) = old_secret {
-            new_secret.check_replaceable(old_secret, &client, &token)?;
-        }
     }
-    new_secret.issue(&client, &args.name, request, output)
+    new_secret.issue(&client, began, &args.name, request, output)
 }
 
 /// Fails if the token's previous secret is still valid. Clients may still use that secret, and a
 /// rotation would revoke it.
 fn reject_overlap(token: &TokenBody) -> Result<(), CliError> {
     let name = &token.name;
-    let Some(left) = token.former_expires_at.and_then(seconds_until) else {
+    let Some(left) = overlap_left(token) else {
         return Ok(());
     };
     let diagnostic = Diagnostic::new(format_args!("{name} was not rotated"))
@@ -330,6 +355,21 @@ fn hash(secret: &TokenSecret) -> String {
     blake3::Hash::from_bytes(TokenHash::of(secret.reveal()).0).to_string()
 }
 
+/// Removes the hashes from a token that is printed. Output ends up in logs, and a weak secret from
+/// the HTTP API can be guessed from its hash.
+fn without_hashes(token: TokenBody) -> TokenBody {
+    TokenBody {
+        hash: None,
+        former_hash: None,
+        ..token
+    }
+}
+
+/// Returns the seconds for which the token's previous secret stays valid, if it is valid.
+fn overlap_left(token: &TokenBody) -> Option<u64> {
+    token.former_expires_at.and_then(seconds_until)
+}
+
 /// Returns the current time in Unix seconds.
 fn now() -> u64 {
     unix_ms() / 1_000
@@ -341,7 +381,7 @@ fn seconds_until(at: u64) -> Option<u64> {
 }
 
 fn table(tokens: &[TokenBody]) -> Table {
-    let head = Table::new().row(["NAME", "SCOPES", "EXPIRES", "LAST USED"]);
+    let head = Table::new().row(["NAME", "SCOPES", "EXPIRES", "LAST USED", "OVERLAP"]);
     tokens.iter().fold(head, |table, token| {
         let expires = token.expires_at.map(|at| match seconds_until(at) {
             Some(left) => format!("in {}", short_duration(left)),
@@ -350,11 +390,13 @@ fn table(tokens: &[TokenBody]) -> Table {
         let used = token
             .last_used_at
             .map(|at| format!("{} ago", short_duration(now().saturating_sub(at))));
+        let overlap = overlap_left(token).map(|left| format!("ends in {}", short_duration(left)));
         table.row([
             token.name.to_string(),
             token.scopes.to_string(),
             or_dash(expires),
             or_dash(used),
+            or_dash(overlap),
         ])
     })
 }

@@ -70,9 +70,7 @@ async fn forward(
         }
         let text = String::from_utf8_lossy(&request);
         if text.contains(" HTTP/1.1\r\n") {
-            // A rotation checks its `--out` file with a creation that changes nothing.
-            let is_check = text.contains("dry_run") || text.contains(r#""expires_in_seconds":0"#);
-            is_change = !text.starts_with("GET") && !is_check;
+            is_change = !text.starts_with("GET") && !text.contains("dry_run");
         }
         let is_success = response.starts_with(b"HTTP/1.1 2");
         let is_lost = match loss {

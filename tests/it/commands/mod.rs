@@ -5,6 +5,7 @@ mod basics;
 mod bench;
 mod blocks;
 mod configuration;
+mod declared_secrets;
 mod durable_files;
 mod exports;
 mod first_mistakes;

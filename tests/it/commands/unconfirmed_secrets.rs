@@ -207,7 +207,7 @@ async fn unknown_creation_reports_that_its_output_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rotation_replaces_a_file_only_if_nothing_of_value_is_lost() {
+async fn rotation_replaces_only_an_empty_file_or_a_secret_of_the_token() {
     let fixture = Fixture::start().await;
     for command in [
         "token create ops --scope admin --out DIR/ops.token",
@@ -241,12 +241,15 @@ async fn rotation_replaces_a_file_only_if_nothing_of_value_is_lost() {
             "previous.token",
             0,
         ),
-        ("web --overlap 0s", "admin.token", "web.token", 0),
-        ("web --overlap 0s", "admin.token", "web.token", 0),
+        // This is the previous secret, whose overlap has ended.
+        ("web --overlap 0s", "admin.token", "leaked.token", 0),
+        ("web --overlap 0s", "admin.token", "leaked.token", 0),
+        // The cluster has forgotten this secret.
+        ("web --overlap 0s", "admin.token", "web.token", 2),
         ("web --overlap 0s", "admin.token", "missing", 0),
         ("web --overlap 0s", "admin.token", "empty", 0),
-        ("web --overlap 0s", "admin.token", "revoked.token", 0),
-        ("web --overlap 0s", "admin.token", "unknown.token", 0),
+        ("web --overlap 0s", "admin.token", "revoked.token", 2),
+        ("web --overlap 0s", "admin.token", "unknown.token", 2),
         ("ops --overlap 0s", "admin.token", "ops.token", 0),
         ("ops --overlap 0s", "ops.token", "ops.token", 0),
         ("ops --overlap 0s --force", "ops.token", "./ops.token", 0),
@@ -259,7 +262,8 @@ async fn rotation_replaces_a_file_only_if_nothing_of_value_is_lost() {
         ("ops --overlap 0s --force", "admin.token", "job.token", 2),
         ("web --overlap 0s", "admin.token", "ca.key", 2),
         ("web --overlap 0s", "admin.token", "directory", 2),
-        ("web --overlap 1d", "admin.token", "web.token", 0),
+        ("web --overlap 1d", "admin.token", "empty", 0),
+        ("web --overlap 1d --force", "admin.token", "job.token", 2),
         ("web --overlap 1d --force", "admin.token", "admin.token", 2),
     ] {
         let read = || fs::read(path(out)).ok();
@@ -276,28 +280,9 @@ async fn rotation_replaces_a_file_only_if_nothing_of_value_is_lost() {
             "{command}"
         );
     }
-    for unchanged in ["copy.token", "ops.token", "job.token", "web.token"] {
+    for unchanged in ["copy.token", "ops.token", "job.token", "empty"] {
         assert!(fixture.is_in_force(&path(unchanged)), "{unchanged}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn forced_rotation_during_an_overlap_keeps_a_file_whose_secret_stays_valid() {
-    let fixture = Fixture::start().await;
-    for command in [
-        "token create job --scope lease:p --out DIR/job.token",
-        "token rotate web --overlap 1d --out DIR/web.token",
-    ] {
-        assert_eq!(fixture.run(command).exit, 0, "{command}");
-    }
-    let before = fs::read(fixture.path("job.token")).unwrap();
-
-    let output = fixture.run("token rotate web --force --out DIR/job.token");
-
-    assert_eq!(output.exit, 2, "{}", output.err);
-    assert!(output.err.contains("web was rotated"), "{}", output.err);
-    assert_eq!(fs::read(fixture.path("job.token")).unwrap(), before);
-    assert!(fixture.is_in_force(kept_file(&output.err)));
 }
 
 #[test]

@@ -50,7 +50,12 @@ impl Shell {
 }
 
 /// Each command line that reads a credential, and the setting that its error must name.
-const READERS: [(&str, &str); 10] = [
+const READERS: [(&str, &str); 12] = [
+    ("token rotate t --secret-file=VALUE", "--secret-file"),
+    (
+        "config --peer-tls-cert cert --peer-tls-key key --peer-tls-ca=VALUE",
+        "--peer-tls-ca",
+    ),
     ("next p --token-file=VALUE", "--token-file"),
     ("next p --ca-cert=VALUE", "--ca-cert"),
     ("HIGHWATER_TOKEN_FILE=VALUE status", "HIGHWATER_TOKEN_FILE"),
@@ -72,34 +77,112 @@ const READERS: [(&str, &str); 10] = [
     ),
 ];
 
+/// The settings among [`READERS`] that name a certificate.
+const CERTIFICATES: [&str; 3] = ["--ca-cert", "--tls-cert", "--peer-tls-ca"];
+/// A secret without padding, which looks like a directory and a file.
+const BASE64: &str = "Zm9vYmFyMDEyMzQ1/Njc4OWFiY2RlZmdoaWprbG1ub3A";
+
+/// Each value of a file's setting, and whether it is printed for a secret and for a certificate.
+/// `DIR` and `keys` exist, and `@` stands for the digits of a token.
+const MISSING_FILES: [(&str, bool, bool); 24] = [
+    ("DIR/worker.token", true, true),
+    ("./worker.token", true, true),
+    ("DIR/no-mount/highwater/production/worker-token", true, true),
+    ("./no-mount/rootCA.pem", true, true),
+    ("no-mount/ca.crt", false, true),
+    ("missing.crt", false, true),
+    ("/no-mount/ca.crt", false, true),
+    ("BASE64", false, false),
+    ("/2RPEsV0mn69M1lagOfZV026PSVbtZHT", false, false),
+    ("./BASE64", false, false),
+    ("DIR/BASE64", false, false),
+    ("./c2Vj/cmV0+w==", false, false),
+    (
+        "DIR/no-mount/0123456789abcdef0123456789abcdef",
+        false,
+        false,
+    ),
+    (
+        "-----BEGIN PRIVATE KEY-----\nBASE64\n-----END PRIVATE KEY-----",
+        false,
+        false,
+    ),
+    ("keys/no-mount/Worker", true, true),
+    ("keys/@", true, true),
+    ("./@", true, true),
+    ("keys/BASE64", false, false),
+    ("hwt_@", false, false),
+    ("./hwt_@", false, false),
+    ("./no-mount/hwt_@", false, false),
+    ("@", false, false),
+    ("/@", false, false),
+    ("k9!p/4w.x#q7", false, false),
+];
+
 #[tokio::test]
-async fn missing_file_has_its_setting_named_and_its_path_only_if_its_directory_exists() {
+async fn missing_file_has_its_setting_named_and_its_path_unless_that_may_be_a_secret() {
     let shell = Shell::new();
-    fs::write(shell.directory.path().join("cert"), "").unwrap();
-    fs::create_dir(shell.directory.path().join("keys")).unwrap();
+    let directory = shell.directory.path();
+    fs::write(directory.join("cert"), "").unwrap();
+    fs::write(directory.join("key"), "").unwrap();
+    fs::set_permissions(directory.join("key"), fs::Permissions::from_mode(0o600)).unwrap();
+    fs::create_dir(directory.join("keys")).unwrap();
     let token = TokenSecret::generate();
-    let digits = &token.reveal()[4..];
 
-    for (form, is_printed) in [
-        ("keys/@", true),
-        ("./@", true),
-        ("hwt_@", false),
-        ("./hwt_@", false),
-        ("@", false),
-        ("a+@", false),
-        ("/@", false),
-        ("a/@=", false),
-        ("-----BEGIN PRIVATE KEY-----\n@@@@@@\n", false),
-    ] {
+    for (form, for_secret, for_certificate) in MISSING_FILES {
+        let value = form
+            .replace("BASE64", BASE64)
+            .replace("DIR", directory.to_str().unwrap())
+            .replace('@', &token.reveal()[4..]);
+        let end = &value[value.len() - 8..];
         for (line, setting) in READERS {
-            let (exit, printed) = shell.run(line, &form.replace('@', digits)).await;
+            let (exit, printed) = shell.run(line, &value).await;
 
-            assert_eq!(printed.contains(digits), is_printed, "{line}: {printed}");
+            let is_certificate = CERTIFICATES.contains(&setting);
+            let is_printed = if is_certificate {
+                for_certificate
+            } else {
+                for_secret
+            };
             let (_, error) = printed.rsplit_once("cannot ").expect(&printed);
+            assert_eq!(printed.contains(end), is_printed, "{line}: {printed}");
             let is_named = error.contains(setting) || printed.contains(&format!("use {setting}"));
             assert!(is_named, "{line}: {printed}");
             assert_eq!(exit, Some(2), "{line}: {printed}");
         }
+    }
+}
+
+#[tokio::test]
+async fn config_lists_the_path_of_a_missing_certificate() {
+    let line = "config --tls-cert /no-mount/node.crt --tls-key /no-mount/node.key --ca-cert ca.pem";
+
+    let (_, printed) = Shell::new().run(line, "").await;
+
+    let value = |name| {
+        let row = printed.lines().find_map(|row| row.strip_prefix(name));
+        row.unwrap().split_whitespace().next().unwrap()
+    };
+    assert_eq!(value("tls_cert "), "/no-mount/node.crt");
+    assert_eq!(value("ca_cert "), "ca.pem");
+    assert_eq!(value("tls_key "), "<not");
+}
+
+#[tokio::test]
+async fn missing_directory_is_named_unless_it_may_be_a_secret() {
+    let shell = Shell::new();
+    let padded = format!("{BASE64}=");
+
+    for (value, is_printed) in [
+        ("certs", true),
+        ("/no-mount/certs", true),
+        ("./no-mount/Certs", true),
+        (&padded, false),
+    ] {
+        let (exit, printed) = shell.run("cert node a --dir=VALUE", value).await;
+
+        assert_eq!(printed.contains(value), is_printed, "{printed}");
+        assert_eq!(exit, Some(2), "{printed}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Token management: listing, creating, rotating and revoking access tokens.
 
+use highwater_common::secrets::TokenSecret;
 use highwater_common::sequence::TokenName;
 use highwater_common::wire::{ProblemCode, PutTokenBody, RevokedTokenBody, TokenBody, TokensBody};
 use reqwest::Method;
@@ -72,6 +73,13 @@ impl Tokens<'_> {
         let request = Request::new(Method::PUT, format!("{PATH}/{name}"), Effect::Idempotent);
         let request = request.with_body(body).since(began);
         self.client.call(request).await?.parse_body(Some)
+    }
+
+    /// Returns whether the client authenticates with this secret.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_own_secret(self, secret: &TokenSecret) -> bool {
+        self.client.shared().credentials.presents(secret)
     }
 
     /// Revokes a token. Once this call returns, every node in contact with the cluster rejects the

@@ -74,6 +74,11 @@ impl Credentials {
         self.authorization.read().ignore_poison().clone()
     }
 
+    /// Returns whether the client presents this token.
+    pub(crate) fn presents(&self, token: &TokenSecret) -> bool {
+        self.authorization() == header(token)
+    }
+
     /// Reloads the token file after a node rejected a token. Returns whether the client has a
     /// different token by the deadline.
     pub(crate) async fn reload(&self, rejected: Option<&HeaderValue>, deadline: Instant) -> bool {

@@ -45,6 +45,13 @@ pub struct TokenBody {
     pub expires_at: Option<u64>,
     /// The time at which the previous secret expires. Null if the token has not been rotated.
     pub former_expires_at: Option<u64>,
+    /// The BLAKE3 hash of the current secret, in hexadecimal. Only `GET /v1/tokens/{name}` returns
+    /// it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hash: Option<String>,
+    /// The hash of the previous secret. It accompanies `hash` if the token has been rotated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_hash: Option<String>,
     /// The time at which the token was last used. Null if it has not been used. It is accurate to
     /// the second for the responding node, and to a few minutes for other nodes.
     pub last_used_at: Option<u64>,

@@ -113,7 +113,8 @@ pub(crate) enum Refusal {
     /// A different token has this name.
     #[error("a token with this name already exists")]
     TokenExists,
-    /// The secret belongs to another token, or is this token's previous secret.
+    /// The secret belongs to another token or to the admin token file, or is this token's previous
+    /// secret.
     #[error("this secret is already in use, or was in use before a rotation")]
     TokenReused,
     /// No token has this name.

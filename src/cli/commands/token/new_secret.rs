@@ -2,7 +2,6 @@
 //! every failure after the registration reports the change and the place of the secret.
 
 use std::path::Path;
-use std::time::Duration;
 
 use highwater_client::{BuildError, Client};
 use highwater_common::secrets::{StagedSecret, TokenSecret};
@@ -13,7 +12,6 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::old_secret::{OldSecret, Replaceable};
 use super::{SecretArgs, UNKNOWN_OUTCOME_RUNBOOK, hash, warn_unconfirmed};
 use crate::cli::args::{Connect, block_on};
 use crate::cli::diagnostic::{Diagnostic, one_line};
@@ -34,14 +32,9 @@ struct IssuedToken<'a> {
 /// A secret that the cluster has not registered yet.
 pub(super) struct NewSecret<'a> {
     secret: TokenSecret,
-    expires_in: Option<Duration>,
     /// The temporary file and its destination, unless the secret goes to standard output.
     file: Option<(StagedSecret, &'a Path)>,
-    /// The secret in the destination, if the file may be replaced only once that secret is revoked.
-    awaited_revocation: Option<OldSecret<'a>>,
     connect: &'a Connect,
-    /// The start of the command's timeout, which covers all its requests.
-    began: Instant,
 }
 
 impl<'a> NewSecret<'a> {
@@ -53,40 +46,25 @@ impl<'a> NewSecret<'a> {
         Ok(Self {
             file: file.map_err(BuildError::Token)?,
             secret,
-            expires_in: args.expires_in,
-            awaited_revocation: None,
             connect,
-            began: Instant::now(),
         })
     }
 
-    /// Fails if `old`, the secret in the destination, is a valid secret of another token.
-    pub(super) fn check_replaceable(
-        &mut self,
-        old: OldSecret<'a>,
-        client: &Client,
-        token: &TokenBody,
-    ) -> Result<(), CliError> {
-        if old.check(client, token, self.began)? == Replaceable::OnceRevoked {
-            self.awaited_revocation = Some(old);
-        }
-        Ok(())
-    }
-
     /// Registers the secret's hash with the cluster, and prints the secret or installs its file.
+    /// `began` is the start of the command's timeout.
     pub(super) fn issue(
         self,
         client: &Client,
+        began: Instant,
         name: &TokenName,
         request: PutTokenBody,
         output: &Output,
     ) -> Result<(), CliError> {
         let request = PutTokenBody {
             hash: hash(&self.secret),
-            expires_in_seconds: self.expires_in.map(|time| time.as_secs()),
             ..request
         };
-        let body = match block_on(client.tokens().put_since(self.began, name, &request))? {
+        let body = match block_on(client.tokens().put_since(began, name, &request))? {
             Ok(body) => body,
             Err(error) if error.outcome() == ProblemOutcome::Unknown => {
                 let kept = self.keep(name, output);
@@ -119,12 +97,6 @@ impl<'a> NewSecret<'a> {
             return Ok(());
         };
         let not_updated = Diagnostic::new(format_args!("{change}, but its file was not updated"));
-        if let Some(old) = &self.awaited_revocation
-            && let Err(cause) = old.check_revoked()
-        {
-            let kept = format!("the new secret is in {}", staged.keep().display());
-            return Err(after_change(not_updated.hint(kept), cause));
-        }
         let replaced = staged.replace().map_err(BuildError::Token);
         replaced.map_err(|error| after_change(not_updated, error.into()))?;
         let path = path.display();

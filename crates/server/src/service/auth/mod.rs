@@ -341,6 +341,12 @@ impl ServiceHandle {
         Ok(false)
     }
 
+    /// Returns whether this is the hash of the token in this node's admin token file.
+    pub(crate) fn is_admin_file_token(&self, hash: TokenHash) -> bool {
+        let admin = self.authenticator.admin.as_ref();
+        admin.is_some_and(|admin| admin.matches_hash(hash))
+    }
+
     /// Fails if the caller's token is revoked in this node's table.
     pub(crate) fn check_not_revoked(&self, caller: &Caller) -> Result<(), ServiceError> {
         caller.check_not_revoked(self.tables())

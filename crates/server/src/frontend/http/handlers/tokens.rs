@@ -15,7 +15,7 @@ use crate::frontend::http::error::ApiError;
 use crate::frontend::http::extract::{NoBody, Options, WriteRequest};
 use crate::frontend::http::json::Object;
 use crate::service::{ServiceError, TokenUses, bulk, now_ms};
-use crate::table::{NameShare, Refusal, Token, TokenChange, TokenHash, Tokens};
+use crate::table::{Credential, NameShare, Refusal, Token, TokenChange, TokenHash, Tokens};
 
 /// The token name in the path.
 pub(crate) struct Name(pub(crate) TokenName);
@@ -54,7 +54,13 @@ pub(crate) async fn show(
 ) -> Result<Json<TokenBody>, ApiError> {
     let context = api.context(options.timeout)?;
     let tokens = api.service()?.tokens(context).await?;
-    Ok(Json(describe_named(&api, &name, &tokens)?))
+    let token = find(&tokens, &name)?;
+    let hex = |credential: &Credential| blake3::Hash::from_bytes(credential.hash.0).to_string();
+    Ok(Json(TokenBody {
+        hash: Some(hex(&token.credential)),
+        former_hash: token.former.as_ref().map(hex),
+        ..describe(&name, token, &api.handle().token_uses())
+    }))
 }
 
 /// Creates a token. If the body has `overlap_seconds`, rotates the secret instead and keeps the old
@@ -75,11 +81,20 @@ pub(crate) async fn put(
     };
     let service = &write.service;
     let context = write.context();
-    let change = change(&name, body, service.tokens(context).await?.get(&name))?;
+    let tokens = service.tokens(context).await?;
+    let before = tokens.get(&name);
+    let hash = hash(&body.hash)?;
+    let change = change(&name, hash, body, before)?;
+    // The secret of the admin token file would keep all permissions, even after a revocation.
+    let is_new = before.is_none_or(|token| token.credential.hash != hash);
+    if is_new && api.handle().is_admin_file_token(hash) {
+        return Err(ServiceError::Refused(Refusal::TokenReused).into());
+    }
     let changed = service.change_tokens(context, change).await?;
+    let token = find(&changed.tokens, &name)?;
     Ok(Json(TokenBody {
         unconfirmed: changed.unconfirmed,
-        ..describe_named(&api, &name, &changed.tokens)?
+        ..describe(&name, token, &api.handle().token_uses())
     }))
 }
 
@@ -135,10 +150,10 @@ fn describe_limit(
 
 fn change(
     name: &TokenName,
+    hash: TokenHash,
     body: &PutTokenBody,
     before: Option<&Token>,
 ) -> Result<TokenChange, ApiError> {
-    let hash = hash(&body.hash)?;
     let name = name.clone();
     let now_ms = now_ms();
     let after = |seconds: u64| now_ms.saturating_add(seconds.saturating_mul(1_000));
@@ -193,11 +208,9 @@ fn hash(text: &str) -> Result<TokenHash, ApiError> {
     Ok(TokenHash(*hash.as_bytes()))
 }
 
-fn describe_named(api: &Api, name: &TokenName, tokens: &Tokens) -> Result<TokenBody, ApiError> {
-    let token = tokens
-        .get(name)
-        .ok_or(ServiceError::Refused(Refusal::UnknownToken))?;
-    Ok(describe(name, token, &api.handle().token_uses()))
+fn find<'a>(tokens: &'a Tokens, name: &TokenName) -> Result<&'a Token, ServiceError> {
+    let token = tokens.get(name);
+    token.ok_or(ServiceError::Refused(Refusal::UnknownToken))
 }
 
 fn describe(name: &TokenName, token: &Token, uses: &TokenUses) -> TokenBody {
@@ -214,6 +227,8 @@ fn describe(name: &TokenName, token: &Token, uses: &TokenUses) -> TokenBody {
             .as_ref()
             .and_then(|former| former.expires_ms)
             .map(seconds),
+        hash: None,
+        former_hash: None,
         last_used_at: token.used_ms.max(used_ms).map(seconds),
         unconfirmed: Vec::new(),
     }
