@@ -369,7 +369,7 @@ pub struct Problem {
     pub code: String,
     /// Whether the request may have been applied.
     pub outcome: ProblemOutcome,
-    /// Whether the same request may succeed if it is retried later.
+    /// Whether this node may accept the same request later. Another node may accept it in any case.
     pub retryable: bool,
     /// The id that identifies the request in the node's log: the `X-Request-Id` header if the
     /// client sent one, and otherwise a generated id.
