@@ -1,6 +1,7 @@
 //! Rolling upgrades and rollbacks under load. The older version is the binary that
 //! `scripts/upgrade` builds, or else this build limited by `--feature-level-max`.
 
+mod changes;
 mod counter_rows;
 mod load;
 mod positions;

@@ -20,6 +20,7 @@ mod lists;
 mod lossy_proxy;
 mod pin;
 mod prepare;
+mod races;
 mod recreation;
 mod reset;
 mod sequences;

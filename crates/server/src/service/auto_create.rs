@@ -11,7 +11,7 @@ use std::iter;
 use highwater_common::sequence::{RangeCount, SequenceName, Settings};
 
 use super::error::unexpected_outcome;
-use super::{Create, Created, DryRun, Permission, RequestContext, Service, ServiceError};
+use super::{Permission, RequestContext, Service, ServiceError};
 use crate::config::Protocol;
 use crate::table::{Command, GrantPart, GrantParts, Outcome, Refusal, Table};
 
@@ -58,22 +58,20 @@ impl Service {
     }
 
     /// Creates a sequence that [follows its rule](Self::follows_rule), which needs only the scope of
-    /// a lease.
+    /// a lease. The arguments and the result are those of [`Self::create_above`].
     pub(crate) async fn create_by_rule(
         &self,
         context: RequestContext<'_>,
         sequence: SequenceName,
         mut settings: Settings,
-    ) -> Result<Created, ServiceError> {
+        used: u64,
+    ) -> Result<bool, ServiceError> {
         let caller = context.caller;
         let is_admin = caller.check(Permission::Admin).is_ok();
         let token = match caller.token() {
             Some(token) if !is_admin => token,
             // An admin, or any client of a node without tokens, has no limits to charge.
-            _ => {
-                let create = Create::of_listener(sequence, settings);
-                return self.create(context, create, DryRun::No).await;
-            }
+            _ => return self.create_above(context, sequence, settings, used).await,
         };
         caller.check_sequence(Permission::Lease, &sequence)?;
         // The values that a higher start skips count against the token's limits like a lease.
@@ -90,16 +88,19 @@ impl Service {
             let table = self.table_for_write(context.deadline).await?;
             settings = self.start_above_floor(&table, &sequence, settings)?;
         }
+        // Only this command charges the name to the token, and it cannot carry a mark.
         let command = Command::CreateWithToken {
             token,
-            sequence,
+            sequence: sequence.clone(),
             settings,
         };
         match self.submit(command, context).await?.outcome {
-            Outcome::Created { fresh, sequence } => Ok(Created { fresh, sequence }),
-            Outcome::Refused(refusal) => Err(ServiceError::Refused(refusal)),
-            _ => Err(unexpected_outcome()),
+            Outcome::Created { fresh: true, .. } => {}
+            Outcome::Refused(refusal) => return Err(ServiceError::Refused(refusal)),
+            _ => return Err(unexpected_outcome()),
         }
+        self.set_first_mark(context, sequence, used).await?;
+        Ok(true)
     }
 
     /// Returns the settings for the missing sequences among `parts`. Fails if they need different
@@ -127,6 +128,7 @@ impl Service {
         {
             return Ok(settings);
         }
+        drop(stale);
         // Only a table that has all committed entries may reject the request.
         let table = Box::pin(self.table_for_write(context.deadline)).await?;
         self.settings_of_unused(&table, parts, protocol)

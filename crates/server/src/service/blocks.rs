@@ -4,8 +4,6 @@
 //! The node does so before it proposes a command, so all releases apply the log alike (determinism,
 //! I8). A rounded mark stays as it is, so a repeated request changes nothing.
 
-use std::collections::BTreeMap;
-
 use highwater_common::sequence::{SequenceName, Settings};
 use serde::Deserialize;
 
@@ -26,22 +24,6 @@ pub(crate) enum Rounding {
 }
 
 impl Service {
-    /// Rounds the marks of an import. `table` must be up to date.
-    pub(super) fn round_import(&self, table: &Table, parts: &mut [ImportPart], rounding: Rounding) {
-        // The first part of a new name provides its settings.
-        let mut new = BTreeMap::new();
-        for part in parts {
-            let settings = match table.get(&part.sequence) {
-                Some(found) => found.settings,
-                None => *new.entry(part.sequence.clone()).or_insert(part.settings),
-            };
-            if rounding == Rounding::Up {
-                part.at_least = settings.round_up(part.at_least);
-            }
-            part.at_least = self.rounded_floor(table, part).unwrap_or(part.at_least);
-        }
-    }
-
     /// Returns the import that must create this sequence, if a restore's floor would otherwise
     /// become its mark without room for a block. The restore did not know the settings.
     pub(super) fn import_above_floor(
@@ -50,12 +32,7 @@ impl Service {
         sequence: &SequenceName,
         settings: Settings,
     ) -> Option<ImportPart> {
-        let part = ImportPart {
-            sequence: sequence.clone(),
-            settings,
-            named: NamedSettings([true; 5]),
-            at_least: 0,
-        };
+        let part = creating_part(sequence.clone(), settings, 0);
         let at_least = self.rounded_floor(table, &part)?;
         Some(ImportPart { at_least, ..part })
     }
@@ -80,19 +57,35 @@ impl Service {
 
     /// Returns the rounded floor of a name that a restore has left, if importing `part` would leave
     /// the mark below it.
-    fn rounded_floor(&self, table: &Table, part: &ImportPart) -> Option<u64> {
+    pub(super) fn rounded_floor(&self, table: &Table, part: &ImportPart) -> Option<u64> {
         let floor = table.restore_steps().floor(&part.sequence)?;
         let rounded = part.settings.round_up(floor);
+        // The import raises the mark to the floor anyway.
+        if rounded == floor {
+            return None;
+        }
         // An import adds the restore's advance to its mark, so it must not start at the floor without
         // need.
         let parts = vec![part.clone()].try_into().ok()?;
-        let Outcome::Imported { parts } = self.dry_run(table, &Command::Import { parts }) else {
+        let excerpt = table.excerpt(&part.sequence);
+        let Outcome::Imported { parts } = self.dry_run(&excerpt, &Command::Import { parts }) else {
             return None;
         };
         match parts.first()? {
             ImportOutcome::Done { high, .. } if *high < Some(rounded) => Some(rounded),
             _ => None,
         }
+    }
+}
+
+/// Returns the import that creates a sequence with a mark. The log rejects it if the sequence exists
+/// with any other setting.
+pub(super) fn creating_part(sequence: SequenceName, settings: Settings, mark: u64) -> ImportPart {
+    ImportPart {
+        sequence,
+        settings,
+        named: NamedSettings([true; 5]),
+        at_least: mark,
     }
 }
 

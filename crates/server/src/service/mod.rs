@@ -26,8 +26,8 @@
 //! - Write the audit log for admin changes, backups and denied requests.
 //! - Limit concurrent backups, and show token uses and restored sequence names only to admins.
 //!
-//! The other operations are in `sequences`, `purge`, `reads`, `spellings`, `tokens`, `cluster`,
-//! `status` and `gauges`.
+//! The other operations are in `sequences`, `import`, `purge`, `reads`, `spellings`, `tokens`,
+//! `cluster`, `status` and `gauges`.
 
 mod accounting;
 mod auth;
@@ -42,6 +42,7 @@ mod handle;
 pub(crate) mod headroom;
 mod hedged;
 mod idempotency;
+mod import;
 mod key_shares;
 mod lease;
 mod name_gate;
@@ -75,9 +76,7 @@ pub(crate) use self::idempotency::Execution;
 pub(crate) use self::lease::{ChargedLease, GrantedLease, Leased};
 pub(crate) use self::positions::Positioned;
 pub(crate) use self::reads::{Consistency, ListQuery, Page, SequenceStatus};
-pub(crate) use self::sequences::{
-    Advance, AdvancePurpose, Advanced, Alter, Create, Created, DryRun,
-};
+pub(crate) use self::sequences::{Advance, AdvancePurpose, Advanced, Alter, Create, DryRun};
 pub(crate) use self::spellings::{Choice, Creation, KeyType, Row, Spellings};
 pub(crate) use self::tokens::TokenUses;
 pub(crate) use crate::consensus::{MemberChange, Stall};

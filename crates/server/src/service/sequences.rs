@@ -1,23 +1,23 @@
-//! Changes to sequences: create, alter, widen, retire, advance and import. Each requires the
-//! `admin` scope and supports a dry run, except for skipping cached ids.
+//! Changes to one sequence: create, alter, widen, retire and advance. Each requires the `admin`
+//! scope and supports a dry run, except for skipping cached ids.
+//!
+//! If a change is computed from a linearizable read and that read rejects it, the change is not
+//! proposed. A concurrent change could let it succeed without room for a block, or without a
+//! restore's margin.
 
-use futures::{StreamExt as _, stream};
 use highwater_common::sequence::{IdForm, SequenceName, Settings, TimeLayout};
 use highwater_common::wire::{CreateBody, IdempotencyKey};
 use serde::Deserialize;
 
-use super::blocks::{mark_after_alter, mark_after_create};
+use super::blocks::{creating_part, mark_after_alter, mark_after_create};
 use super::error::unexpected_outcome;
 use super::idempotency::KeyText;
 use super::quota::QuotaError;
-use super::{Execution, Permission, RequestContext, Rounding, Service, ServiceError};
+use super::{Execution, Permission, RequestContext, Service, ServiceError};
 use crate::table::{
-    Changes, Command, ImportOutcome, ImportPart, ImportParts, KeyedReply, Outcome, RedoError,
+    Changes, Command, FeatureLevel, ImportOutcome, ImportPart, KeyedReply, Outcome, RedoError,
     Refusal, Sequence, Table,
 };
-
-/// The number of an import's advances that share a commit and a read.
-const CONCURRENT_ADVANCES: usize = 100;
 
 /// Whether to evaluate a change without applying it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
@@ -52,7 +52,7 @@ pub(crate) struct Create<'a> {
 
 impl Create<'_> {
     /// Returns the request of a listener. As in a database, `CREATE` after `DROP` keeps no setting.
-    pub(crate) fn of_listener(sequence: SequenceName, settings: Settings) -> Self {
+    fn of_listener(sequence: SequenceName, settings: Settings) -> Self {
         Self {
             sequence,
             settings,
@@ -106,6 +106,17 @@ impl Created {
     }
 }
 
+/// What a create needs, according to a linearizable read.
+#[derive(Debug)]
+enum CreatePlan {
+    /// Nothing, because the sequence is active and has the requested settings.
+    Exists(Created),
+    /// An import, which can set the mark of a new sequence.
+    Import(ImportPart),
+    /// A command, and for a retired sequence the mark that it needs.
+    Command(Command, Option<u64>),
+}
+
 /// A request to change a sequence's settings.
 #[derive(Debug)]
 pub(crate) struct Alter {
@@ -152,10 +163,6 @@ pub(crate) enum AdvancePurpose {
     /// have granted more from there.
     #[default]
     Skip,
-    /// A listener's client has chosen the next value, so the target is not rounded up. The old
-    /// cluster may have granted more from there.
-    #[serde(skip)]
-    Position,
     /// The caller takes the ids above the previous mark, as it would with a lease.
     Grant,
 }
@@ -169,6 +176,38 @@ pub(crate) struct Advanced {
     pub(crate) execution: Execution,
 }
 
+impl Advanced {
+    fn from_outcome(outcome: Outcome) -> Result<Self, ServiceError> {
+        match unless_refused(outcome)? {
+            Outcome::Advanced {
+                previous,
+                high,
+                id_form,
+            } => Ok(Self {
+                previous,
+                high,
+                id_form,
+                execution: Execution::Fresh,
+            }),
+            Outcome::Replayed {
+                reply:
+                    KeyedReply::Advanced {
+                        previous,
+                        high,
+                        id_form,
+                    },
+                ..
+            } => Ok(Self {
+                previous,
+                high,
+                id_form,
+                execution: Execution::Replayed,
+            }),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+}
+
 impl Service {
     pub(crate) async fn create(
         &self,
@@ -177,28 +216,19 @@ impl Service {
         dry_run: DryRun,
     ) -> Result<Created, ServiceError> {
         self.authorize_change(context).await?;
-        // A stale table may lack the sequence's retirement.
-        let table = self.table_for_write(context.deadline).await?;
-        let name = &create.sequence;
-        let mut mark = None;
-        if let Some(found) = table.get(name) {
-            // If it were proposed, a concurrent retirement could let it succeed without these steps.
-            if !found.retired {
-                return Created::from_outcome(self.dry_run(&table, &create.command()));
+        let (command, mark) = loop {
+            match self.plan_create(context, &create).await? {
+                CreatePlan::Exists(created) => return Ok(created),
+                CreatePlan::Command(command, mark) => break (command, mark),
+                CreatePlan::Import(part) => {
+                    // If another request has created the sequence, the second read finds it.
+                    if let Some(created) = self.create_by_import(context, part, dry_run).await? {
+                        return Ok(created);
+                    }
+                }
             }
-            create.check_complete(&found)?;
-            mark = mark_after_create(&found, create.settings);
-        }
-        if create.time.is_none()
-            && let Some(part) = self.import_above_floor(&table, name, create.settings)
-            && let Some(created) = self
-                .create_by_import(context, &table, part, dry_run)
-                .await?
-        {
-            return Ok(created);
-        }
-        let command = self.prepare_redo(&table, create.command())?;
-        let executed = self.execute_with_mark(context, command, name, mark, dry_run);
+        };
+        let executed = self.execute_with_mark(context, command, &create.sequence, mark, dry_run);
         match executed.await {
             // The advance has reached the sequence of the other create. A retry finds the conflict
             // in its read.
@@ -214,11 +244,74 @@ impl Service {
         }
     }
 
+    async fn plan_create(
+        &self,
+        context: RequestContext<'_>,
+        create: &Create<'_>,
+    ) -> Result<CreatePlan, ServiceError> {
+        // A stale table may lack the sequence's retirement.
+        let table = self.table_for_write(context.deadline).await?;
+        let name = &create.sequence;
+        let mut mark = None;
+        if let Some(found) = table.get(name) {
+            // If it were proposed, a concurrent retirement could let it succeed without these steps.
+            if !found.retired {
+                let outcome = self.dry_run(&table.excerpt(name), &create.command());
+                return Created::from_outcome(outcome).map(CreatePlan::Exists);
+            }
+            create.check_complete(&found)?;
+            mark = mark_after_create(&found, create.settings);
+        }
+        if create.time.is_none()
+            && let Some(part) = self.import_above_floor(&table, name, create.settings)
+        {
+            return Ok(CreatePlan::Import(part));
+        }
+        let command = self.prepare(&table, name, create.command())?;
+        Ok(CreatePlan::Command(command, mark))
+    }
+
+    /// Creates a listener's sequence whose ids up to `used` are in use, and whose start must be
+    /// higher. The value 0 states that no id is used. Returns whether this call has created it.
+    ///
+    /// Unlike the start, the mark still protects the used ids if the name is retired and created again
+    /// (uniqueness, I1). One command therefore sets both. If it reaches a sequence that another client
+    /// has just created, it is rejected or skips no id.
+    pub(crate) async fn create_above(
+        &self,
+        context: RequestContext<'_>,
+        sequence: SequenceName,
+        settings: Settings,
+        used: u64,
+    ) -> Result<bool, ServiceError> {
+        // Raising the feature level for an import would fail while a member is down.
+        let can_import = self.consensus.tables().level() >= FeatureLevel::IMPORTS;
+        if used == 0 || !can_import {
+            let create = Create::of_listener(sequence.clone(), settings);
+            let created = self.create(context, create, DryRun::No).await?;
+            if created.fresh {
+                self.set_first_mark(context, sequence, used).await?;
+            }
+            return Ok(created.fresh);
+        }
+
+        self.authorize_change(context).await?;
+        let mut part = creating_part(sequence, settings, used);
+        {
+            let table = self.table_for_write(context.deadline).await?;
+            if table.get(&part.sequence).is_some() {
+                return Err(ServiceError::Refused(Refusal::SequenceExists));
+            }
+            part.at_least = self.rounded_floor(&table, &part).unwrap_or(used);
+        }
+        let created = self.create_by_import(context, part, DryRun::No).await?;
+        Ok(created.is_some())
+    }
+
     /// Creates a counter with a mark. Returns `None` if it exists.
     async fn create_by_import(
         &self,
         context: RequestContext<'_>,
-        table: &Table,
         part: ImportPart,
         dry_run: DryRun,
     ) -> Result<Option<Created>, ServiceError> {
@@ -226,7 +319,7 @@ impl Service {
         let parts = vec![part]
             .try_into()
             .map_err(|_length| unexpected_outcome())?;
-        let imported = self.import_together(context, table, parts, dry_run);
+        let imported = self.import_together(context, parts, dry_run);
         match imported.await?.pop() {
             Some(ImportOutcome::Done {
                 fresh: true, high, ..
@@ -247,16 +340,18 @@ impl Service {
         }
     }
 
-    /// Raises the mark of a sequence that the caller has just created with a start above `used`.
-    ///
-    /// That skips no id, so it needs no further scope. Unlike the start, the mark still protects the
-    /// used ids if the name is retired and created again (uniqueness, I1).
+    /// Raises the mark of a sequence that the caller has just created with a start above `used`, if
+    /// the caller cannot import it. That skips no id, so it needs no further scope.
     pub(crate) async fn set_first_mark(
         &self,
         context: RequestContext<'_>,
         sequence: SequenceName,
         used: u64,
     ) -> Result<(), ServiceError> {
+        // The value 0 states that no id is used.
+        if used == 0 {
+            return Ok(());
+        }
         let advance = Command::Advance { sequence, to: used };
         let submitted = self.submit(advance, context).await;
         match submitted.and_then(|committed| unless_refused(committed.outcome)) {
@@ -303,13 +398,19 @@ impl Service {
     ) -> Result<Sequence, ServiceError> {
         self.authorize_change(context).await?;
         let name = &alter.sequence;
-        let max_value = alter.changes.max_value;
-        let table = match max_value {
-            Some(_) => self.table_for_write(context.deadline).await?,
-            None => self.table_for_redo(context).await?,
+        let command = alter.command(id_form);
+        let (command, mark) = match alter.changes.max_value {
+            Some(max_value) => {
+                let table = self.table_for_write(context.deadline).await?;
+                let found = table.get(name);
+                let mark = found.and_then(|found| mark_after_alter(&found, max_value));
+                (self.prepare(&table, name, command)?, mark)
+            }
+            None => (
+                self.prepare_if_restored(context, name, command).await?,
+                None,
+            ),
         };
-        let mark = max_value.and_then(|max_value| mark_after_alter(&table.get(name)?, max_value));
-        let command = self.prepare_redo(&table, alter.command(id_form))?;
         let executed = self.execute_with_mark(context, command, name, mark, dry_run);
         match executed.await? {
             Outcome::Altered { sequence } => Ok(sequence),
@@ -324,8 +425,10 @@ impl Service {
         dry_run: DryRun,
     ) -> Result<Sequence, ServiceError> {
         self.authorize_change(context).await?;
-        let table = self.table_for_redo(context).await?;
-        let command = self.prepare_redo(&table, Command::Retire { sequence })?;
+        let retire = Command::Retire {
+            sequence: sequence.clone(),
+        };
+        let command = self.prepare_if_restored(context, &sequence, retire).await?;
         match self.execute(context, command, dry_run).await? {
             Outcome::Retired { sequence } => Ok(sequence),
             _ => Err(unexpected_outcome()),
@@ -347,52 +450,46 @@ impl Service {
         // Every release must compute the same key, so it has the target of the request.
         let key = key.filter(|_| dry_run == DryRun::No);
         let key = key.map(|key| KeyText::new(key, context.caller).of_advance(&sequence, to));
-        let advance = |sequence, to| match key {
-            Some(key) => Command::AdvanceKeyed { key, sequence, to },
-            None => Command::Advance { sequence, to },
+        let advance = |to| {
+            let sequence = sequence.clone();
+            match key {
+                Some(key) => Command::AdvanceKeyed { key, sequence, to },
+                None => Command::Advance { sequence, to },
+            }
         };
         let command = match purpose {
             AdvancePurpose::Skip => {
                 // A stale table may lack the sequence, or have the increment from before its
                 // retirement.
                 let table = self.table_for_write(context.deadline).await?;
+                // A retry gets its stored reply, whatever has happened to the sequence since.
+                if key.is_some_and(|key| table.keys().contains(key)) {
+                    return Advanced::from_outcome(self.dry_run(&table, &advance(to)));
+                }
                 let found = table.get(&sequence);
                 let rounded = found.map_or(to, |found| found.settings.round_up(to));
-                self.prepare_redo(&table, advance(sequence, rounded))?
+                self.prepare(&table, &sequence, advance(rounded))?
             }
-            AdvancePurpose::Position => {
-                let table = self.table_for_redo(context).await?;
-                self.prepare_redo(&table, advance(sequence, to))?
-            }
-            AdvancePurpose::Grant => advance(sequence, to),
+            AdvancePurpose::Grant => advance(to),
         };
-        match self.execute(context, command, dry_run).await? {
-            Outcome::Advanced {
-                previous,
-                high,
-                id_form,
-            } => Ok(Advanced {
-                previous,
-                high,
-                id_form,
-                execution: Execution::Fresh,
-            }),
-            Outcome::Replayed {
-                reply:
-                    KeyedReply::Advanced {
-                        previous,
-                        high,
-                        id_form,
-                    },
-                ..
-            } => Ok(Advanced {
-                previous,
-                high,
-                id_form,
-                execution: Execution::Replayed,
-            }),
-            _ => Err(unexpected_outcome()),
-        }
+        Advanced::from_outcome(self.execute(context, command, dry_run).await?)
+    }
+
+    /// Advances a sequence to a mark that a listener has computed from `found`, which must come from
+    /// a linearizable read. The mark is not rounded up, but a pending restore adds its margin.
+    pub(crate) async fn set_position(
+        &self,
+        context: RequestContext<'_>,
+        name: &SequenceName,
+        found: &Sequence,
+        to: u64,
+    ) -> Result<Advanced, ServiceError> {
+        self.authorize_change(context).await?;
+        found.check_advance(to).map_err(ServiceError::Refused)?;
+        let sequence = name.clone();
+        let advance = Command::Advance { sequence, to };
+        let command = self.prepare_if_restored(context, name, advance).await?;
+        Advanced::from_outcome(self.execute(context, command, DryRun::No).await?)
     }
 
     /// Advances a cached sequence to a value that its mark covers, which skips its windows if they
@@ -444,81 +541,6 @@ impl Service {
         }
     }
 
-    /// Imports the high-water marks of external counters. Returns one result per part, in order.
-    ///
-    /// That takes one commit. While a restore is pending, some parts become advances.
-    pub(crate) async fn import(
-        &self,
-        context: RequestContext<'_>,
-        parts: ImportParts,
-        rounding: Rounding,
-        dry_run: DryRun,
-    ) -> Result<Vec<ImportOutcome>, ServiceError> {
-        self.authorize_change(context).await?;
-        let table = self.table_for_write(context.deadline).await?;
-        let mut parts = Vec::from(parts);
-        self.round_import(&table, &mut parts, rounding);
-        let together = parts.iter().filter(|part| !table.imports_by_advance(part));
-        let mut outcomes = match together.cloned().collect::<Vec<_>>().try_into() {
-            Ok(together) => {
-                let imported = self.import_together(context, &table, together, dry_run);
-                imported.await?
-            }
-            // No part is left for the common commit.
-            Err(_) => Vec::new(),
-        };
-        let separate = parts.iter().enumerate();
-        let separate = Vec::from_iter(separate.filter(|(_, part)| table.imports_by_advance(part)));
-        let advances = Vec::from_iter(separate.iter().map(|(_, part)| {
-            let advance = Command::Advance {
-                sequence: part.sequence.clone(),
-                to: part.at_least,
-            };
-            let prepared = self.prepare_redo(&table, advance);
-            async move { self.execute(context, prepared?, dry_run).await }
-        }));
-        let results = stream::iter(advances).buffered(CONCURRENT_ADVANCES);
-        let results: Vec<_> = results.collect().await;
-        let is_partly_applied = dry_run == DryRun::No && parts.len() > 1;
-        for ((position, _), advanced) in separate.into_iter().zip(results) {
-            let outcome = match advanced {
-                Ok(Outcome::Advanced {
-                    previous,
-                    high,
-                    id_form,
-                }) => ImportOutcome::Done {
-                    fresh: false,
-                    previous,
-                    high,
-                    id_form,
-                },
-                Ok(_) => return Err(unexpected_outcome()),
-                Err(ServiceError::Refused(refusal)) => ImportOutcome::Refused(refusal),
-                Err(error) if is_partly_applied => {
-                    return Err(error.after("the import may have changed only some sequences"));
-                }
-                Err(error) => return Err(error),
-            };
-            outcomes.insert(position, outcome);
-        }
-        Ok(outcomes)
-    }
-
-    async fn import_together(
-        &self,
-        context: RequestContext<'_>,
-        table: &Table,
-        parts: ImportParts,
-        dry_run: DryRun,
-    ) -> Result<Vec<ImportOutcome>, ServiceError> {
-        let count = parts.iter().count();
-        let command = self.prepare_redo(table, Command::Import { parts })?;
-        match self.execute(context, command, dry_run).await? {
-            Outcome::Imported { parts } if parts.len() == count => Ok(parts),
-            _ => Err(unexpected_outcome()),
-        }
-    }
-
     /// Executes an authorized create or alter, and raises the sequence's mark to `mark`, if any,
     /// before a lease can see the change.
     async fn execute_with_mark(
@@ -549,7 +571,7 @@ impl Service {
 
     /// Submits an authorized command, or evaluates it against a linearizable read for a dry run.
     /// Both use the same state machine code.
-    async fn execute(
+    pub(super) async fn execute(
         &self,
         context: RequestContext<'_>,
         command: Command,
@@ -588,22 +610,38 @@ impl Service {
         last.is_none() || !table.restore_steps().is_empty()
     }
 
-    /// Returns a table for [`Self::prepare_redo`]. That takes a linearizable read only after a
-    /// restore.
-    async fn table_for_redo(&self, context: RequestContext<'_>) -> Result<Table, ServiceError> {
-        if self.may_have_restore_steps() {
-            return self.table_for_write(context.deadline).await;
-        }
-        Ok(self.consensus.tables().table())
-    }
-
-    /// Adjusts or rejects a change that a restore affects. Otherwise returns it unchanged. A table
-    /// with restore steps must come from a linearizable read in this request.
-    fn prepare_redo(&self, table: &Table, command: Command) -> Result<Command, ServiceError> {
-        if table.restore_steps().is_empty() {
+    /// Prepares a change that depends on the table only after a restore, and takes a linearizable
+    /// read only then.
+    async fn prepare_if_restored(
+        &self,
+        context: RequestContext<'_>,
+        name: &SequenceName,
+        command: Command,
+    ) -> Result<Command, ServiceError> {
+        if !self.may_have_restore_steps() {
             return Ok(command);
         }
-        table
+        let table = self.table_for_write(context.deadline).await?;
+        self.prepare(&table, name, command)
+    }
+
+    /// Returns the command to propose for a change of this sequence, adjusted for a restore. Fails if
+    /// `table` rejects the change, so it must come from a linearizable read in this request.
+    pub(super) fn prepare(
+        &self,
+        table: &Table,
+        name: &SequenceName,
+        command: Command,
+    ) -> Result<Command, ServiceError> {
+        let excerpt = table.excerpt(name);
+        if excerpt.restore_steps().is_empty() {
+            return match self.dry_run(&excerpt, &command) {
+                // This node's clock may be wrong, whereas the log has the cluster time.
+                Outcome::Refused(Refusal::Time(_)) => Ok(command),
+                outcome => unless_refused(outcome).map(|_| command),
+            };
+        }
+        excerpt
             .prepare_redo(command, self.consensus.clock.estimate())
             .map_err(|error| match error {
                 RedoError::Refused(refusal) => ServiceError::Refused(refusal),

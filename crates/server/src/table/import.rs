@@ -22,7 +22,7 @@ pub(crate) struct ImportPart {
 
 impl ImportPart {
     /// Returns whether `settings` agrees with every setting that the request specified.
-    pub(super) fn matches_settings(&self, settings: &Settings) -> bool {
+    pub(crate) fn matches_settings(&self, settings: &Settings) -> bool {
         let NamedSettings(named) = self.named;
         let pairs = self.settings.numbers().into_iter().zip(settings.numbers());
         named

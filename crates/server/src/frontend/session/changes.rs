@@ -6,9 +6,7 @@ use highwater_common::wire::ProblemCode;
 
 use super::{ClientSession, Failure, Request};
 use crate::frontend::net::Audience;
-use crate::service::{
-    self, Advance, AdvancePurpose, Advanced, Alter, Create, DryRun, Permission, ServiceError,
-};
+use crate::service::{self, Advanced, Alter, DryRun, Permission, ServiceError};
 use crate::table::{Changes, Sequence};
 use crate::telemetry::audit::{Event, RequestRecord};
 
@@ -43,24 +41,19 @@ impl ClientSession {
         let context = request.context();
         let name = request.resolve_to_create(name).await?;
         let result = if service.follows_rule(&name, settings, context.protocol) {
-            Box::pin(service.create_by_rule(context, name.clone(), settings)).await
+            Box::pin(service.create_by_rule(context, name.clone(), settings, used)).await
         } else {
             self.check_audience()?;
-            let create = Create::of_listener(name.clone(), settings);
-            Box::pin(service.create(context, create, DryRun::No)).await
+            Box::pin(service.create_above(context, name.clone(), settings, used)).await
         };
         let [start, increment, max_value, cache, _] = settings.numbers();
         let what = format!(
             "create {name} start={start} increment={increment} max_value={max_value} cache={cache}"
         );
-        let is_fresh = match request.audited(&what, result) {
-            Err(failure) if failure.code == ProblemCode::SequenceExists => false,
-            result => result?.fresh,
-        };
-        if is_fresh && used > 0 {
-            Box::pin(service.set_first_mark(context, name, used)).await?;
+        match request.audited(&what, result) {
+            Err(failure) if failure.code == ProblemCode::SequenceExists => Ok(false),
+            result => result,
         }
-        Ok(is_fresh)
     }
 
     pub(crate) async fn alter(
@@ -112,7 +105,7 @@ impl ClientSession {
         }
         // An advance raises the mark. For a retired sequence it fails, wherever the mark is.
         if found.retired || found.high <= Some(to) {
-            let advanced = self.advance(name, to).await?;
+            let advanced = self.advance(name, found, to).await?;
             // A mark above `to` does not show that `to` was granted: a window may have held it.
             if may_be_cached {
                 return Ok(None);
@@ -141,17 +134,16 @@ impl ClientSession {
     }
 
     /// Raises the high-water mark to at least `to`.
-    async fn advance(&self, name: &SequenceName, to: u64) -> Result<Advanced, Failure> {
+    async fn advance(
+        &self,
+        name: &SequenceName,
+        found: &Sequence,
+        to: u64,
+    ) -> Result<Advanced, Failure> {
         let (request, name) = self.change_request(name).await?;
         let service = &request.service;
         let context = request.context();
-        let advance = Advance {
-            sequence: name.clone(),
-            to,
-            key: None,
-            purpose: AdvancePurpose::Position,
-        };
-        let result = Box::pin(service.advance(context, advance, DryRun::No)).await;
+        let result = Box::pin(service.set_position(context, &name, found, to)).await;
         request.audited(&format!("advance {name} to={to}"), result)
     }
 

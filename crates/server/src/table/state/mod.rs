@@ -18,6 +18,7 @@
 mod apply;
 mod column;
 mod coverage;
+mod excerpt;
 mod key_queue;
 mod keys;
 mod merge;
