@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use highwater_common::secrets::TokenSecret;
-use highwater_common::sequence::{RangeCount, Scope, TokenLimits};
+use highwater_common::sequence::{RangeCount, Scope, SequenceName, Settings, TokenLimits};
 use highwater_common::wire::ProblemCode;
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -18,10 +18,13 @@ use crate::consensus::{self, InitialMembers, MemberAddresses};
 use crate::security::PeerAuth;
 use crate::service::quota::{QuotaError, Quotas};
 use crate::service::{
-    Caller, DryRun, Permission, RequestContext, Service, ServiceError, ServiceHandle,
+    Alter, Caller, DryRun, Permission, RequestContext, Rounding, Service, ServiceError,
+    ServiceHandle,
 };
-use crate::store::{DataDir, Disk, Store};
-use crate::table::{FeatureLevel, GrantPart, TokenChange, TokenHash};
+use crate::store::{DataDir, Disk, Store, TableReader};
+use crate::table::{
+    Changes, FeatureLevel, GrantPart, ImportPart, NamedSettings, Table, TokenChange, TokenHash,
+};
 use crate::tasks::Tasks;
 use crate::telemetry::audit::{Audit, GrantLog};
 use crate::telemetry::events::Events;
@@ -32,6 +35,7 @@ struct Fixture {
     handle: ServiceHandle,
     service: Arc<Service>,
     admin: Caller,
+    tables: TableReader,
     grant_log: GrantLog,
     tasks: Tasks,
     _data: DataDir,
@@ -100,6 +104,7 @@ impl Fixture {
             handle,
             service,
             admin,
+            tables: consensus.tables().clone(),
             grant_log,
             tasks,
             _data: data,
@@ -213,6 +218,64 @@ async fn first_mark_that_fails_reports_its_cause_with_an_unknown_outcome() {
     let detail = "the sequence was created, but its mark was not set: the sequence is retired";
     assert_eq!(error.to_string(), detail);
     assert_eq!(error.kind().code, ProblemCode::PartlyApplied);
+    node.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn change_holds_no_clone_of_the_table_during_its_commit() {
+    let node = Fixture::start().await;
+    let service = &node.service;
+    let context = context(&node.admin);
+    let name = |text: &str| text.parse::<SequenceName>().unwrap();
+    let created = service.lease(context, part("photos", 1), None);
+    created.await.unwrap();
+    // The state machine copies the page of marks if a clone of the table exists.
+    let address = || node.tables.with_table(Table::address_of_marks);
+    let change = async |kind, value: u64| match kind {
+        "import" => {
+            let parts = vec![ImportPart {
+                sequence: name("photos"),
+                settings: Settings::default(),
+                named: NamedSettings::default(),
+                at_least: value,
+            }];
+            let parts = parts.try_into().unwrap();
+            let imported = service.import(context, parts, Rounding::Up, DryRun::No);
+            imported.await.map(drop)
+        }
+        "alter" => {
+            let alter = Alter {
+                sequence: name("photos"),
+                changes: Changes {
+                    max_value: Some(1_000 + value),
+                    ..Changes::default()
+                },
+                time: None,
+            };
+            service.alter(context, &alter, DryRun::No).await.map(drop)
+        }
+        "retire" => {
+            let retired = service.retire(context, name("photos"), DryRun::No);
+            retired.await.map(drop)
+        }
+        _ => {
+            let new = name(&format!("new{value}"));
+            let created = service.create_above(context, new, Settings::default(), 0);
+            created.await.map(drop)
+        }
+    };
+
+    for kind in ["import", "alter", "retire", "create"] {
+        // A background task can hold a clone during one commit, but not during all.
+        let mut in_place = 0;
+        for value in 1..=20 {
+            let before = address();
+            change(kind, value).await.unwrap();
+            in_place += usize::from(address() == before);
+        }
+
+        assert!(in_place > 0, "{kind}");
+    }
     node.tasks.stop().await;
 }
 

@@ -3,7 +3,7 @@
 //! In the log, such a command would clear the table's record of the window. Keyed and
 //! multi-sequence leases need that record, so the next one would have to discard the window.
 
-use highwater_common::sequence::SequenceName;
+use highwater_common::sequence::{SequenceName, Settings};
 use tokio::time::Instant;
 
 use super::reads::unsent_after;
@@ -48,14 +48,14 @@ impl Service {
         let Some(floors) = floors_if_unchanged(&table, command, &outcome) else {
             return Ok(None);
         };
-        let is_no_op = self.next_ids_exceed(&table, floors, context.deadline);
+        let is_no_op = self.next_ids_exceed(table, floors, context.deadline);
         Ok(is_no_op.await?.then_some(outcome))
     }
 
     /// Returns whether every later id is known to exceed these floors, which the marks cover.
     async fn next_ids_exceed(
         &self,
-        table: &Table,
+        table: Table,
         mut floors: Vec<Floor<'_>>,
         deadline: Instant,
     ) -> Result<bool, ServiceError> {
@@ -65,18 +65,19 @@ impl Service {
             return Ok(true);
         }
         let names: Vec<SequenceName> = floors.iter().map(|(name, _)| (*name).clone()).collect();
+        let settings_of = |name| table.get(name).map(|found| found.settings);
+        let settings: Vec<Option<Settings>> = names.iter().map(settings_of).collect();
+        // The state machine would copy the pages that it changes during the query.
+        drop(table);
         let positions = match self.consensus.cached.positions(&names, deadline).await {
             Ok(positions) => positions,
             Err(PositionError::DiskFull) => return Err(SubmitError::DiskFull.into()),
             Err(PositionError::Read(error)) => return Err(unsent_after(&error).into()),
         };
-        let is_exceeded = |((name, floor), position): (Floor<'_>, Option<u64>)| {
-            let next = table
-                .get(name)
-                .and_then(|found| found.settings.next_above(position));
-            next.is_none_or(|next| floor < next)
-        };
-        Ok(floors.into_iter().zip(positions).all(is_exceeded))
+        let next_ids = (settings.into_iter().zip(positions))
+            .map(|(settings, position)| settings?.next_above(position));
+        let mut pairs = floors.into_iter().zip(next_ids);
+        Ok(pairs.all(|((_, floor), next)| next.is_none_or(|next| floor < next)))
     }
 }
 

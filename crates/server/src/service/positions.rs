@@ -37,11 +37,16 @@ impl Service {
             .iter()
             .any(|name| self.consensus.tables().is_cached(name));
         let early_query = OptionFuture::from(knows_cache.then(query)).map(Ok);
-        let (table, mut reply) = try_join(self.read_latest(context), early_query).await?;
+        // The table is dropped before the query ends, so that the state machine copies no pages.
+        let read = async {
+            let table = self.read_latest(context).await?;
+            Ok::<_, ServiceError>(Vec::from_iter(names.iter().map(|name| table.get(name))))
+        };
+        let (sequences, mut reply) = try_join(read, early_query).await?;
 
         let mut results = Vec::with_capacity(names.len());
-        for (index, name) in names.iter().enumerate() {
-            let Some(found) = table.get(name) else {
+        for (index, found) in sequences.into_iter().enumerate() {
+            let Some(found) = found else {
                 results.push(None);
                 continue;
             };

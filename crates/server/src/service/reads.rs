@@ -241,7 +241,8 @@ impl Service {
         self.read(context, Consistency::Linearizable).await
     }
 
-    /// Performs a linearizable read ahead of a write.
+    /// Performs a linearizable read ahead of a write. Drop the table before the next wait, because
+    /// the state machine copies every page that it changes while a clone exists.
     pub(super) async fn table_for_write(&self, deadline: Instant) -> Result<Table, ServiceError> {
         let read = self.consensus.reads.linearize(deadline).await;
         read.map_err(|error| unsent_after(&error))?;
