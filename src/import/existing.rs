@@ -7,7 +7,7 @@ use highwater_common::sequence::{SequenceName, Settings};
 use highwater_common::wire::{Number, ProblemCode, SequenceBody};
 
 use super::PAGE_MAX;
-use crate::marks::Mark;
+use crate::marks::{Mark, Origin};
 
 /// The listed sequences that exist, including retired ones.
 pub(crate) type Existing = BTreeMap<SequenceName, SequenceBody>;
@@ -77,6 +77,27 @@ pub(crate) fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
     // Before the first grant, the values below the next value are covered.
     let next = found.next.and_then(Number::get);
     next.is_some_and(|next| mark.at_least() < next)
+}
+
+/// Returns whether the entry's table has a higher counter in its only row, and the sequence is unused
+/// and would grant ids that this counter has passed.
+pub(crate) fn may_restart_row(mark: &Mark, found: &SequenceBody) -> bool {
+    let Origin::TableWithRow { counter, .. } = mark.origin else {
+        return false;
+    };
+    if found.retired {
+        return false;
+    }
+    // The sequence starts above both counters.
+    if found.next.is_none_or(|next| value(next) > counter) {
+        return false;
+    }
+    match found.high.map(value) {
+        None => true,
+        // The mark 0 states that no id is used, unless it is the mark of the table's ids.
+        Some(0) => mark.at_least() > 0,
+        Some(_) => false,
+    }
 }
 
 /// Takes a mark as it is written if its sequence has granted that id. The id is then Highwater's

@@ -1,6 +1,8 @@
-//! Makes the entries of a sequence that does not exist yet agree with each other.
+//! Makes the entries of a sequence that is missing or unused agree with each other.
 
-use super::existing::{Existing, value};
+use std::collections::BTreeSet;
+
+use super::existing::{Existing, may_restart_row, value};
 use crate::marks::{Mark, Origin};
 
 /// Gives each entry of a new sequence the highest of their marks, and the first entry's range of ids
@@ -32,6 +34,26 @@ pub(crate) fn merge(marks: &mut [Mark], existing: &Existing) {
         // Entries without a mark are sent separately, and one could revive what another has retired.
         for mark in entries {
             mark.value = Some(highest);
+        }
+    }
+}
+
+/// Accepts a table with a counter in its only row if another entry gives its unused sequence a mark,
+/// as [`merge`] does for a missing sequence.
+pub(crate) fn accept_decided_rows(marks: &mut [Mark], existing: &Existing) {
+    let is_undecided = |mark: &Mark| {
+        let found = existing.get(&mark.sequence);
+        found.is_some_and(|found| may_restart_row(mark, found))
+    };
+    if !marks.iter().any(is_undecided) {
+        return;
+    }
+    let has_mark = |mark: &&Mark| !mark.lacks_definition() && mark.at_least() > 0;
+    let decided = marks.iter().filter(has_mark);
+    let decided = BTreeSet::from_iter(decided.map(|mark| mark.sequence.clone()));
+    for mark in marks {
+        if is_undecided(mark) && decided.contains(&mark.sequence) {
+            mark.origin = Origin::Counter;
         }
     }
 }

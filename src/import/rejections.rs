@@ -4,7 +4,7 @@ use highwater_client::Run;
 use highwater_common::sequence::NUMBER_SAFE_MAX;
 use highwater_common::wire::{Problem, ProblemCode, SequenceBody};
 
-use super::existing::{is_covered, value};
+use super::existing::{is_covered, may_restart_row, value};
 use super::shell::ShellCommands;
 use crate::marks::{Mark, Origin};
 
@@ -23,8 +23,17 @@ pub(super) fn find(
     commands: &ShellCommands,
     run: Run,
 ) -> Option<Problem> {
+    if let Some(problem) = undecided_row(mark, found, commands, run) {
+        return Some(problem);
+    }
+    // The default increment of 1 would make the blocks of a larger increment overlap.
     if found.is_none() && mark.lacks_definition() {
-        return Some(cannot_create(mark, commands, run));
+        return Some(local_problem(
+            ProblemCode::UnknownSequence,
+            "the sequence does not exist, and a data-only dump lacks its increment".to_owned(),
+            "import a dump that has the schema and the data, or first create the sequence with \
+             the increment of its source",
+        ));
     }
     if let Some(problem) = found.and_then(|found| outgrown_by_row(mark, found, commands, run)) {
         return Some(problem);
@@ -39,34 +48,41 @@ pub(super) fn find(
     ))
 }
 
-/// Explains why a dump does not create the entry's sequence.
-fn cannot_create(mark: &Mark, commands: &ShellCommands, run: Run) -> Problem {
+/// Rejects the entry of a table with a higher counter in its only row, if no mark shows which of the
+/// two counters the sequence continues.
+fn undecided_row(
+    mark: &Mark,
+    found: Option<&SequenceBody>,
+    commands: &ShellCommands,
+    run: Run,
+) -> Option<Problem> {
     let Origin::TableWithRow { counter, max_value } = mark.origin else {
-        // The default increment of 1 would make the blocks of a larger increment overlap.
-        return local_problem(
-            ProblemCode::UnknownSequence,
-            "the sequence does not exist, and a data-only dump lacks its increment".to_owned(),
-            "import a dump that has the schema and the data, or first create the sequence with \
-             the increment of its source",
-        );
+        return None;
+    };
+    let state = match found {
+        None => "does not exist",
+        Some(found) if may_restart_row(mark, found) => "is unused",
+        Some(_) => return None,
     };
     let last_id = mark.at_least();
     let id_max = mark.settings.max_value.map_or(NUMBER_SAFE_MAX, value);
-    let import_row = commands.import(&mark.sequence, counter, max_value, run);
-    let import_ids = commands.import(&mark.sequence, last_id, id_max, run);
-    local_problem(
+    // An import with another maximum would conflict with a sequence that exists.
+    let current_max = found.map(|found| value(found.max_value));
+    let name = &mark.sequence;
+    let import_row = commands.import(name, counter, current_max.unwrap_or(max_value), run);
+    let import_ids = commands.import(name, last_id, current_max.unwrap_or(id_max), run);
+    Some(local_problem(
         ProblemCode::UnknownSequence,
         format!(
-            "the sequence does not exist, and the table may have 2 counters: its ids have reached \
+            "the sequence {state}, and the table may have 2 counters: its ids have reached \
              {last_id}, and its only row has the number {counter}"
         ),
         &format!(
             "if clients increment that number without WHERE, run `{import_row}`; if they need ids \
-             for new rows, run `{import_ids}`; for an UPDATE with WHERE, add --skip {} and see \
-             docs/reference/import.md#counter-rows-per-tenant",
-            mark.sequence
+             for new rows, run `{import_ids}`; for an UPDATE with WHERE, add --skip {name} and see \
+             docs/reference/import.md#counter-rows-per-tenant"
         ),
-    )
+    ))
 }
 
 /// Rejects the entry of a table whose only row has passed a sequence that may continue that row, as in

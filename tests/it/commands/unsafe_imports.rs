@@ -312,6 +312,56 @@ async fn hints_for_a_table_with_one_counter_row_import_either_number() {
 }
 
 #[tokio::test]
+async fn table_with_one_counter_row_is_rejected_if_its_sequence_is_unused() {
+    let node = Fixture::start().await;
+    let directory = tempfile::tempdir().unwrap();
+    let dump = |name: &str| table_dump(name, "`last_number` int", "(1,5000)");
+    // The options of the sequence, its mark, the mark in a second file, the exit code and the next id.
+    let cases = [
+        // The operator has chosen a counter, or the sequence is above both.
+        ("", Some(5), None, 0, 11),
+        ("", Some(5_000), None, 0, 5_001),
+        ("", None, Some(5_000), 0, 5_001),
+        (" --start 5001", None, None, 0, 5_001),
+        // The row's counter would restart, so the operator follows the first hint.
+        ("", None, None, 3, 5_001),
+        ("", Some(0), None, 3, 5_001),
+        ("", None, Some(0), 3, 5_001),
+        (" --start 5000", None, None, 3, 5_001),
+        (" --column bigint --cache 100", None, None, 3, 5_001),
+    ];
+
+    for (case, (options, mark, listed, exit, next)) in cases.into_iter().enumerate() {
+        let name = format!("t{case}");
+        node.run(&format!("sequence create {name}{options}"), "", 0);
+        if let Some(mark) = mark {
+            node.run(&format!("sequence advance {name} {mark}"), "", 0);
+        }
+        let mut import = "sequence import -".to_owned();
+        if let Some(listed) = listed {
+            let list = directory.path().join("list.csv");
+            std::fs::write(&list, format!("sequence,at_least\n{name},{listed}\n")).unwrap();
+            import = format!("{import} {}", list.display());
+        }
+
+        let errors = node.run(&import, &dump(&name), exit).err;
+
+        if exit != 0 {
+            run(directory.path(), "", errors.split('`').nth(1).unwrap());
+            node.run(&import, &dump(&name), 0);
+        }
+        assert_eq!(node.next(&name), next, "case {case}");
+    }
+    node.run("sequence create ids", "", 0);
+    let errors = node.run("sequence import -", &dump("ids"), 3).err;
+    run(directory.path(), "", errors.split('`').nth(3).unwrap());
+    node.run("sequence import -", &dump("ids"), 0);
+    assert_eq!(node.next("ids"), 11);
+    // The sequence is now between the two numbers.
+    node.run("sequence import -", &dump("ids"), 4);
+}
+
+#[tokio::test]
 async fn final_dump_fails_if_its_only_row_has_passed_the_imported_number() {
     let node = Fixture::start().await;
     let directory = tempfile::tempdir().unwrap();

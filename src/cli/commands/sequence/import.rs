@@ -205,6 +205,7 @@ async fn apply(
     // A name keeps its highest mark.
     warn_of_repeated_names(&marks, output);
     new_names::merge(&mut marks, &existing);
+    new_names::accept_decided_rows(&mut marks, &existing);
 
     // All margins are checked first, so that an invalid one changes nothing.
     let margins = match margin_sizes {
