@@ -1,5 +1,5 @@
 //! Tests of the `/v1/events` stream: its events, resuming with `Last-Event-ID`, and closing at
-//! shutdown.
+//! shutdown or after a revocation.
 
 use reqwest::Response;
 use serde_json::Value;
@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, three_nodes, wait_for_leader_change};
 use crate::support::node::{Node, serve_args, wait_until_ready};
+use crate::support::protocols::Server;
 
 /// An open event stream and its unparsed input.
 struct Events {
@@ -16,10 +17,14 @@ struct Events {
 
 impl Events {
     async fn open(url: &str, after: Option<&str>) -> Self {
+        Self::open_with(url, after.map(|id| ("Last-Event-ID", id))).await
+    }
+
+    async fn open_with(url: &str, header: Option<(&str, &str)>) -> Self {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let mut request = http.get(format!("{url}/v1/events"));
-        if let Some(id) = after {
-            request = request.header("Last-Event-ID", id);
+        if let Some((name, value)) = header {
+            request = request.header(name, value);
         }
         let stream = request.send().await.unwrap();
         assert_eq!(stream.headers()["content-type"], "text/event-stream");
@@ -96,6 +101,35 @@ async fn stream_reports_lifecycle_and_resumes_from_last_event_id() {
     assert!(node.terminate().await.success());
     events.until("draining").await;
     assert!(events.next().await.is_none());
+}
+
+#[tokio::test]
+async fn stream_of_a_revoked_or_replaced_secret_gets_no_further_event() {
+    let mut server = Server::start_with_tokens(&[]).await;
+    let url = format!("http://{}", server.address("api"));
+    let open = async |name| {
+        let token = server.create_token(name, "--scope read").await;
+        let header = format!("Bearer {token}");
+        let mut events = Events::open_with(&url, Some(("Authorization", &header))).await;
+        events.until("leader").await;
+        events
+    };
+    let mut kept = open("kept").await;
+    let invalid = [open("revoked").await, open("rotated").await];
+
+    server.cli("token rotate kept --out kept.new").await;
+    server.cli("token revoke revoked").await;
+    server
+        .cli("token rotate rotated --overlap 0s --out rotated.new")
+        .await;
+    server.stop().await;
+
+    kept.until("draining").await;
+    for mut events in invalid {
+        while let Some((_, event)) = events.next().await {
+            assert_ne!(event["event"], "draining");
+        }
+    }
 }
 
 #[tokio::test]

@@ -352,6 +352,17 @@ impl ServiceHandle {
         caller.check_not_revoked(self.tables())
     }
 
+    /// Returns whether this node would still authenticate the caller of a long request. Unlike
+    /// [`Self::authenticate`], it charges no quota.
+    pub(crate) fn is_still_valid(&self, caller: &Caller) -> bool {
+        let Some(credential) = &caller.credential else {
+            return true;
+        };
+        let current = self.authenticator.find(credential.hash(), self.tables());
+        // A new token with the same secret may have other scopes.
+        current.is_some_and(|current| current.id() == credential.id())
+    }
+
     pub(super) fn tables(&self) -> Option<&TableReader> {
         let tables = &self.authenticator.tables;
         match tables.get() {

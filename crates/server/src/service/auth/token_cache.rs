@@ -62,6 +62,10 @@ impl CachedCredential {
         self.id
     }
 
+    pub(super) fn hash(&self) -> TokenHash {
+        self.hash
+    }
+
     pub(super) fn quota(&self) -> &Arc<Quota> {
         &self.quota
     }

@@ -1,6 +1,7 @@
 //! `GET /v1/events`: streams recent and new events as [server-sent
 //! events](https://html.spec.whatwg.org/multipage/server-sent-events.html).
 
+use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,12 +24,14 @@ const PROXY_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering")
 /// Maximum concurrent streams per node. Streams serve operators, and each holds a connection.
 /// Test: `event_stream_beyond_the_limit_is_rejected`.
 const EVENT_STREAMS_MAX: usize = 64;
-/// Maximum duration of a stream. The client must then reconnect, which checks its token again.
+/// Maximum duration of a stream. The client must then reconnect.
 /// Test: `event_stream_closes_after_a_minute`.
 const EVENT_STREAM_TIME_MAX: Duration = Duration::from_secs(60);
 /// Idle time after which a keep-alive line is sent, so that a quiet connection can be distinguished
 /// from a dead one.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a stream without events checks its token.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The event source and the limit on concurrent streams.
 #[derive(Debug)]
@@ -64,6 +67,21 @@ impl EventStreams {
     }
 }
 
+/// Ends the stream once `is_valid` returns false. No event passes without a check.
+fn while_valid<S: Stream>(
+    events: S,
+    is_valid: impl Fn() -> bool + Clone,
+) -> impl Stream<Item = S::Item> {
+    let is_valid_when_idle = is_valid.clone();
+    let invalid = async move {
+        while is_valid_when_idle() {
+            sleep(TOKEN_CHECK_INTERVAL).await;
+        }
+    };
+    let checked = events.take_while(move |_| ready(is_valid()));
+    checked.take_until(invalid)
+}
+
 pub(crate) async fn stream(
     State(api): State<Api>,
     headers: HeaderMap,
@@ -71,12 +89,16 @@ pub(crate) async fn stream(
     let after = headers.get(LAST_EVENT_ID);
     let after = after.and_then(|id| id.to_str().ok());
     let events = api.shared.streams.open(after)?;
+    let caller = api.access()?.0.clone();
+    let events = while_valid(events, move || api.handle().is_still_valid(&caller));
     let events = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     Ok(([(PROXY_BUFFERING, "no")], events))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use futures::FutureExt as _;
 
     use super::*;
@@ -96,6 +118,19 @@ mod tests {
         );
         open.pop();
         assert!(streams.open(None).is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_stream_ends_once_its_token_is_invalid() {
+        let is_valid = Cell::new(true);
+        let events = while_valid(futures::stream::pending::<()>(), || is_valid.get());
+        let mut events = std::pin::pin!(events);
+        assert!(events.next().now_or_never().is_none(), "must stay open");
+
+        is_valid.set(false);
+        sleep(TOKEN_CHECK_INTERVAL).await;
+
+        assert_eq!(events.next().now_or_never(), Some(None));
     }
 
     #[tokio::test(start_paused = true)]
