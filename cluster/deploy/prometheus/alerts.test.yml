@@ -320,6 +320,245 @@ tests:
           {labels: '{sequence="repeats"}', value: 1},
           {labels: '{sequence="counter"}', value: 1}]}
 
+  # The cases of HighwaterSequenceNearEnd and HighwaterSequenceEnds, harmless ones first. An estimate
+  # of 21600 is 6 hours, and 1728000 is 20 days.
+  - name: a counter with years left does not alert
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '90000000x40'}
+    promql_expr_test:
+      - {expr: &ever_exhaustion 'count by (severity) (last_over_time(ALERTS{alertname=~"HighwaterSequence(NearEnd|Ends)", alertstate="firing"}[2h]))', eval_time: 40m, exp_samples: []}
+
+  - name: workers of an idle counter that restart together do not alert
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x15 40000x9 stale'}
+    promql_expr_test:
+      - {expr: *ever_exhaustion, eval_time: 50m, exp_samples: []}
+
+  - name: workers of a slow counter that restart together do not alert
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '9000000x14 40000x9 9000000x25'}
+    promql_expr_test:
+      - {expr: *ever_exhaustion, eval_time: 50m, exp_samples: []}
+
+  - name: workers that restart over several minutes do not warn
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x15 500000x9 stale'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="b", sequence="p"}', values: '_x18 500000x12 stale'}
+    promql_expr_test:
+      - {expr: *ever_exhaustion, eval_time: 50m, exp_samples: []}
+
+  - name: two deployments 30 minutes apart do not alert
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x5 40000x9 stale _x19 40000x9 stale'}
+    promql_expr_test:
+      - {expr: *ever_exhaustion, eval_time: 70m, exp_samples: []}
+
+  - name: a restart of workers does not turn a warning into a page
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '1728000x29 40000x9 1728000x20'}
+    promql_expr_test:
+      - {expr: *ever_exhaustion, eval_time: 60m, exp_samples: [&warning {labels: '{severity="warning"}', value: 1}]}
+
+  - name: an outage after a restart of workers does not confirm the estimate
+    interval: 1m
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x19 stale _x19 1x20'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x19 stale _x19 1x20'}
+      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x19 stale _x19 1x20'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x15 40000x4 stale'}
+    promql_expr_test:
+      - {expr: *ever_exhaustion, eval_time: 60m, exp_samples: []}
+
+  - name: a used ratio warns after 10 minutes and pages after 1 minute
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="p"}', values: '0.96x20'}
+    promql_expr_test:
+      - {expr: &exhaustion 'count by (severity) (ALERTS{alertname=~"HighwaterSequence(NearEnd|Ends)", alertstate="firing"})', eval_time: 30s, exp_samples: []}
+      - {expr: *exhaustion, eval_time: 1m, exp_samples: [&critical {labels: '{severity="critical"}', value: 1}]}
+      - {expr: *exhaustion, eval_time: 9m, exp_samples: [*critical]}
+      - {expr: *exhaustion, eval_time: 10m, exp_samples: [*warning, *critical]}
+
+  - name: a counter with 20 days left warns after 21 minutes
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '1728000x30'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 20m, exp_samples: []}
+      - {expr: *exhaustion, eval_time: 21m, exp_samples: [*warning]}
+
+  - name: a counter with 6 hours left pages after 12 minutes
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600-60x30'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 11m, exp_samples: []}
+      - {expr: *exhaustion, eval_time: 12m, exp_samples: [*critical]}
+      - {expr: *exhaustion, eval_time: 21m, exp_samples: [*warning, *critical]}
+
+  - name: a counter whose rate is falling still pages
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600+60x30'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 12m, exp_samples: [*critical]}
+
+  - name: a counter with less than 30 minutes left pages after 1 minute
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x5 1700-60x20'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 5m, exp_samples: []}
+      - {expr: *exhaustion, eval_time: 6m, exp_samples: [*critical]}
+
+  - name: the end date of a time-based sequence needs no confirmation
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600-60x20'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="p"}', values: '0x20'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 1m, exp_samples: [*critical]}
+      - {expr: *exhaustion, eval_time: 10m, exp_samples: [*warning, *critical]}
+
+  - name: a rolling restart resolves neither alert
+    interval: 1m
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x60'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x60'}
+      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x60'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600x29 stale _x5 21600x24'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="b", sequence="p"}', values: '21600x30 stale _x5 21600x23'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 30m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 33m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 35m30s, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 37m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 44m, exp_samples: [*warning, *critical]}
+
+  - name: a restart of a single node does not resolve the warning of a used ratio
+    interval: 1m
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x19 stale 1x20'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x19 stale 1x20'}
+      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x19 stale 1x20'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="p"}', values: '0.85x19 stale 0.85x20'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 20m, exp_samples: [*warning]}
+      - {expr: *exhaustion, eval_time: 22m, exp_samples: [*warning]}
+
+  - name: an outage and the first minutes after it resolve neither alert
+    interval: 1m
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x29 stale _x19 1x20'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x29 stale _x19 1x20'}
+      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x29 stale _x19 1x20'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600x29 stale _x24 21600x15'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 45m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 54m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 56m, exp_samples: [*warning, *critical]}
+
+  - name: widening a sequence resolves both alerts immediately
+    interval: 1m
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="p"}', values: '0.96x29 0.01x10'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600x29 90000000x10'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="b", sequence="p"}', values: '21600x27 stale'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 29m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 30m, exp_samples: []}
+
+  - name: both alerts end 7 minutes after a counter has become idle
+    interval: 1m
+    input_series:
+      - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600x29 stale'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 36m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 37m, exp_samples: []}
+
+  - name: summaries have whole counts, plain rates and durations with units
+    interval: 1m
+    input_series:
+      - {series: 'highwater_leaderships_total{job="ids", instance="a"}', values: '0+0.732x20'}
+      - {series: 'highwater_peer_lag_entries{job="ids", instance="a", peer="2"}', values: '1234567x20'}
+      - {series: 'highwater_refusals_total{job="ids", instance="a", code="no_leader"}', values: '0+23.2x20'}
+      - {series: 'highwater_grants_total{job="ids", instance="a"}', values: '0x20'}
+      - {series: 'highwater_disk_sync_duration_seconds_bucket{job="ids", instance="a", le="0.1"}', values: '0+10x20'}
+      - {series: 'highwater_disk_sync_duration_seconds_bucket{job="ids", instance="a", le="0.2"}', values: '0+20x20'}
+      - {series: 'highwater_disk_sync_duration_seconds_bucket{job="ids", instance="a", le="+Inf"}', values: '0+20x20'}
+      - {series: 'highwater_disk_free_bytes{job="ids", instance="a"}', values: '600000000x20'}
+      - {series: 'highwater_disk_floor_bytes{job="ids", instance="a"}', values: '0x20'}
+      - {series: 'highwater_certificate_expiry_timestamp_seconds{job="ids", instance="a"}', values: '1000000x20'}
+      - {series: 'highwater_certificate_expiry_timestamp_seconds{job="ids", instance="b"}', values: '60x20'}
+      - {series: 'highwater_build_info{job="ids", instance="a", version="1"}', values: '1x60'}
+      - {series: 'highwater_build_info{job="ids", instance="b", version="2"}', values: '1x60'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: HighwaterLeaderFlapping
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ids}
+            exp_annotations:
+              summary: ids changed leader 11 times in 15 minutes
+              runbook_url: docs/operate/alerts.md#highwaterleaderflapping
+      - eval_time: 20m
+        alertname: HighwaterFollowerLagging
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ids, instance: a, peer: "2"}
+            exp_annotations:
+              summary: Node 2 of ids is 1234567 log entries behind the leader
+              runbook_url: docs/operate/alerts.md#highwaterfollowerlagging
+      - eval_time: 20m
+        alertname: HighwaterRequestsFail
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ids}
+            exp_annotations:
+              summary: ids is failing 0.4 requests per second
+              runbook_url: docs/operate/alerts.md#highwaterrequestsfail
+      - eval_time: 20m
+        alertname: HighwaterDiskSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ids, instance: a}
+            exp_annotations:
+              summary: p99 fsync latency on a is 198ms
+              runbook_url: docs/operate/alerts.md#highwaterdiskslow
+      - eval_time: 20m
+        alertname: HighwaterDiskNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ids, instance: a}
+            exp_annotations:
+              summary: a has 572.2MiB of free disk space left
+              runbook_url: docs/operate/alerts.md#highwaterdisknearlyfull
+      - eval_time: 20m
+        alertname: HighwaterCertificateEnds
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ids, instance: a}
+            exp_annotations:
+              summary: A certificate on a or its CA expires in 11d 13h 26m 40s
+              runbook_url: docs/operate/alerts.md#highwatercertificateends
+          - exp_labels: {severity: warning, job: ids, instance: b}
+            exp_annotations:
+              summary: A certificate on b or its CA has expired
+              runbook_url: docs/operate/alerts.md#highwatercertificateends
+      - eval_time: 1h
+        alertname: HighwaterVersionSkew
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ids}
+            exp_annotations:
+              summary: ids has been running 2 different versions for over an hour
+              runbook_url: docs/operate/alerts.md#highwaterversionskew
+
   # The cases of HighwaterQuorumAtRisk and HighwaterNoLeader, harmless ones first. An instance is
   # named after its node id.
   - name: a single node does not page

@@ -88,14 +88,14 @@ groups:
         expr: max by (job) (increase(highwater_leaderships_total[15m])) > 5
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} changed leader {{ $value | humanize }} times in 15 minutes"
+          summary: '{{ $labels.job }} changed leader {{ $value | printf "%.0f" }} times in 15 minutes'
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterleaderflapping'
       - alert: HighwaterFollowerLagging
         expr: highwater_peer_lag_entries > 5000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.peer }} of {{ $labels.job }} is {{ $value | humanize }} log entries behind the leader"
+          summary: 'Node {{ $labels.peer }} of {{ $labels.job }} is {{ $value | printf "%.0f" }} log entries behind the leader'
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterfollowerlagging'
       - alert: HighwaterDiskSlow
         expr: |
@@ -143,11 +143,40 @@ groups:
           min by (job, sequence) (
             highwater_sequence_remaining{sequence=~".+[.]bands"} < 10000 * (1 - highwater_sequence_used_ratio)
           )
+      - record: job_sequence:highwater_sequence_exhausted_in_seconds:min
+        expr: min by (job, sequence) (highwater_sequence_exhausted_in_seconds)
+      # The estimate that starts an alert. Workers that start together lease a range each, which lowers
+      # a counter's estimate for up to 10 minutes. This is therefore the higher of the estimates now and
+      # 11 minutes ago, and needs both. An estimate below 30 minutes leaves no time to wait, and the
+      # estimate of a time-based sequence is exact.
+      - record: job_sequence:highwater_sequence_exhausted_in_seconds:confirmed
+        expr: |
+          job_sequence:highwater_sequence_exhausted_in_seconds:min < 30 * 60
+          or (job_sequence:highwater_sequence_exhausted_in_seconds:min and on (job, sequence) highwater_sequence_ahead_seconds)
+          or job_sequence:highwater_sequence_exhausted_in_seconds:min >= job_sequence:highwater_sequence_exhausted_in_seconds:min offset 11m
+          or job_sequence:highwater_sequence_exhausted_in_seconds:min offset 11m > job_sequence:highwater_sequence_exhausted_in_seconds:min
+      # The estimate that keeps an alert firing. It keeps its value during an outage. A node has no
+      # estimate for 5 minutes after it starts, so the alerts read the last value within 7 minutes.
+      - record: job_sequence:highwater_sequence_exhausted_in_seconds:kept
+        expr: |
+          (
+            last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:kept[7m])
+            and on (job) last_over_time(job:highwater:known[1d])
+            unless on (job) job:highwater:serving
+          )
+          or job_sequence:highwater_sequence_exhausted_in_seconds:min
       - alert: HighwaterSequenceNearEnd
         expr: |
           (
             job_sequence:highwater_sequence_used_ratio:max >= 0.8
-            or min by (job, sequence) (highwater_sequence_exhausted_in_seconds) < 30 * 86400
+            or job_sequence:highwater_sequence_exhausted_in_seconds:confirmed < 30 * 86400
+            or (
+              max by (job, sequence) (ALERTS{alertname="HighwaterSequenceNearEnd", alertstate="firing"})
+              and (
+                last_over_time(job_sequence:highwater_sequence_used_ratio:max[7m]) >= 0.8
+                or last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:kept[7m]) < 30 * 86400
+              )
+            )
           ) unless job_sequence:highwater_sequence_remaining:plans
         for: 10m
         labels: {severity: warning}
@@ -158,7 +187,11 @@ groups:
         expr: |
           (
             job_sequence:highwater_sequence_used_ratio:max >= 0.95
-            or min by (job, sequence) (highwater_sequence_exhausted_in_seconds) < 86400
+            or job_sequence:highwater_sequence_exhausted_in_seconds:confirmed < 86400
+            or (
+              max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})
+              and last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:kept[7m]) < 86400
+            )
           ) unless job_sequence:highwater_sequence_remaining:plans
           or (
             max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})
@@ -201,7 +234,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }} is failing {{ $value | humanize }} requests per second"
+          summary: '{{ $labels.job }} is failing {{ $value | printf "%.1f" }} requests per second'
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterrequestsfail'
       - alert: HighwaterStateDiffers
         expr: max by (job) (increase(highwater_state_differences_total[1h])) > 0
@@ -223,7 +256,9 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A certificate on {{ $labels.instance }} or its CA expires in {{ $value | humanizeDuration }}"
+          summary: >-
+            A certificate on {{ $labels.instance }} or its CA
+            {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatercertificateends'
       - alert: HighwaterBackupOverdue
         # Fires 26 hours after the last backup: 2 hours here and 1 day in `for`, which also gives a
