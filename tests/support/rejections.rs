@@ -214,6 +214,7 @@ impl RejectionFixture {
     pub(crate) async fn sequences(&self) -> Value {
         let url = format!("{}/v1/sequences", self.url);
         let mut read = send("GET", &url, "", &[]).await.json();
+        read.as_object_mut().unwrap().remove("estimates_pending");
         for sequence in read["sequences"].as_array_mut().unwrap() {
             let sequence = sequence.as_object_mut().unwrap();
             sequence.retain(|field, _| {

@@ -1,6 +1,7 @@
-//! The rules for how close a sequence is to exhaustion, shared by the node and `highwater top`.
+//! The rules for how close a sequence is to exhaustion, shared by the node and the command line.
 //!
-//! The status page's `summary.js` and `tables.js` and the Prometheus alerts have the same thresholds.
+//! The status page takes its order from the node. Its `summary.js` and the Prometheus alerts repeat
+//! the thresholds.
 
 use std::cmp::Reverse;
 
@@ -29,15 +30,37 @@ pub struct Outlook {
     pub ahead_ms: Option<u64>,
 }
 
+/// The severity of a sequence's outlook, in ascending order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Level {
+    /// The sequence needs no attention.
+    Normal,
+    /// The sequence needs an operator's attention.
+    Near,
+    /// The sequence needs an operator immediately.
+    Critical,
+}
+
 /// A sort key. The sequence that is closest to exhaustion has the highest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Urgency {
-    /// Comes first, so that a nearly full idle sequence is not hidden behind active ones that will
-    /// last for years.
-    is_near: bool,
+    /// Comes first, so that a nearly full idle sequence is not hidden behind active sequences at a
+    /// lower level.
+    level: Level,
     seconds_left: Reverse<u64>,
     /// The bits of a float that is not negative have the order of its value.
     used_ratio_bits: u64,
+}
+
+impl Urgency {
+    /// Returns a key that does not distinguish the levels above `level`.
+    #[must_use]
+    pub fn capped_at(self, level: Level) -> Self {
+        Self {
+            level: self.level.min(level),
+            ..self
+        }
+    }
 }
 
 impl Outlook {
@@ -62,23 +85,23 @@ impl Outlook {
         }
     }
 
-    /// Returns whether the sequence needs an operator's attention.
+    /// Returns the highest level that the used ratio or the time left has reached.
     #[must_use]
-    pub fn is_near(self) -> bool {
-        self.risk_ratio() >= NEAR_RATIO || self.seconds_left() < NEAR_SECONDS
-    }
-
-    /// Returns whether the sequence needs an operator immediately.
-    #[must_use]
-    pub fn is_critical(self) -> bool {
-        self.risk_ratio() >= CRITICAL_RATIO || self.seconds_left() < CRITICAL_SECONDS
+    pub fn level(self) -> Level {
+        if self.risk_ratio() >= CRITICAL_RATIO || self.seconds_left() < CRITICAL_SECONDS {
+            return Level::Critical;
+        }
+        if self.risk_ratio() >= NEAR_RATIO || self.seconds_left() < NEAR_SECONDS {
+            return Level::Near;
+        }
+        Level::Normal
     }
 
     /// Returns the key that ranks the sequence among others.
     #[must_use]
     pub fn urgency(self) -> Urgency {
         Urgency {
-            is_near: self.is_near(),
+            level: self.level(),
             seconds_left: Reverse(self.seconds_left()),
             used_ratio_bits: self.used_ratio.to_bits(),
         }
@@ -92,6 +115,12 @@ impl Outlook {
         let estimate = self.exhausted_in_seconds.unwrap_or(HORIZON_SECONDS);
         estimate.min(HORIZON_SECONDS)
     }
+}
+
+/// Sorts the sequences, closest to exhaustion first. Sequences that are equally close keep their
+/// order.
+pub fn sort_by_urgency(sequences: &mut [SequenceBody]) {
+    sequences.sort_by_key(|sequence| Reverse(Outlook::of(sequence).urgency()));
 }
 
 /// Returns whether a cached sequence has no id above its mark. It may still grant ids, because only
@@ -115,19 +144,25 @@ mod tests {
     }
 
     #[test]
-    fn ranks_near_exhaustion_first_then_by_time_left_then_by_usage() {
+    fn ranks_by_level_then_by_time_left_then_by_usage() {
         let ranked = [
-            counter(1.0, None),
-            counter(0.1, Some(29)),
-            counter(0.8, None),
-            counter(0.1, Some(30)),
-            counter(0.74, None),
-            counter(0.2, Some(200 * 365)),
-            counter(0.1, None),
+            (counter(1.0, None), Level::Critical),
+            (counter(0.1, Some(0)), Level::Critical),
+            (counter(0.95, Some(40)), Level::Critical),
+            (counter(0.99, None), Level::Critical),
+            (counter(0.1, Some(1)), Level::Near),
+            (counter(0.1, Some(29)), Level::Near),
+            (counter(0.94, None), Level::Near),
+            (counter(0.8, None), Level::Near),
+            (counter(0.1, Some(30)), Level::Normal),
+            (counter(0.74, None), Level::Normal),
+            (counter(0.2, Some(200 * 365)), Level::Normal),
+            (counter(0.1, None), Level::Normal),
         ];
 
-        assert!(ranked.is_sorted_by(|one, next| next.urgency() < one.urgency()));
-        let near = ranked.map(Outlook::is_near);
-        assert_eq!(near, [true, true, true, false, false, false, false]);
+        assert!(ranked.is_sorted_by(|(one, _), (next, _)| one.urgency() > next.urgency()));
+        for (outlook, level) in ranked {
+            assert_eq!(outlook.level(), level, "{outlook:?}");
+        }
     }
 }

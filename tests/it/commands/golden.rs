@@ -94,7 +94,7 @@ struct Shell {
 }
 
 /// JSON fields with measurements, which appear only after a node has run for a while.
-const REMOVED_FIELDS: [&str; 8] = [
+const REMOVED_FIELDS: [&str; 9] = [
     "sync_ms",
     "uptime_seconds",
     "grants_per_second",
@@ -103,6 +103,7 @@ const REMOVED_FIELDS: [&str; 8] = [
     "p50_ms",
     "p99_ms",
     "exhausted_in_seconds",
+    "estimates_pending",
 ];
 
 /// JSON fields whose numeric values are irrelevant here.
@@ -202,7 +203,7 @@ impl Shell {
     }
 }
 
-/// Removes each occurrence of `field`, with the number or null that follows it.
+/// Removes each occurrence of `field`, with the scalar that follows it.
 fn remove_field(text: &str, field: &str) -> String {
     let mut parts = text.split(field);
     let first = parts.next().unwrap_or_default().to_owned();

@@ -18,6 +18,7 @@ mod input_files;
 mod large_history;
 mod lists;
 mod lossy_proxy;
+mod near_end;
 mod pin;
 mod prepare;
 mod races;

@@ -27,6 +27,7 @@ fn assert_rejected(answer: &HttpResponse, status: u16, code: &str, detail: &str)
 /// Reads a sequence or a list of sequences, without the fields that change with time.
 async fn read_without_rates(url: &str) -> Value {
     let mut body = send("GET", url, "", &[]).await.json();
+    body.as_object_mut().unwrap().remove("estimates_pending");
     let sequences = if body["sequences"].is_array() {
         body["sequences"].as_array_mut().unwrap().as_mut_slice()
     } else {

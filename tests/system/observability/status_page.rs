@@ -1,5 +1,6 @@
 //! Tests of the status page in a real browser, against a real cluster.
 
+mod exhaustion;
 mod figures;
 mod history;
 mod sign_in;
@@ -391,10 +392,7 @@ async fn page_ranks_the_sequences_beyond_the_first_page() {
     let mut page = Page::open(&url).await;
 
     page.wait_for("#sequences td", |text| text == "users").await;
-    assert_eq!(
-        page.text("#end .detail").await,
-        "Fullest: users is 74% used."
-    );
+    assert_eq!(page.text("#sequences td:nth-child(4)").await, "74%");
 }
 
 /// Asserts that a time-based sequence has its layout, its end date and no rate, and that it is

@@ -241,6 +241,10 @@ pub struct SequencesBody {
     pub sequences: Vec<SequenceBody>,
     /// The value to pass as `after` to get the next page. Null on the last page.
     pub next: Option<SequenceName>,
+    /// True if the node has not yet measured the counters for 5 minutes, as after a restart. A
+    /// counter without `exhausted_in_seconds` may then be close to exhaustion. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub estimates_pending: bool,
 }
 
 /// The request body of `POST /v1/sequences/{name}/leases`.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use highwater_common::exhaustion::Outlook;
+use highwater_common::exhaustion::{Level, Outlook};
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
@@ -106,7 +106,7 @@ impl Headroom {
 
     /// Returns true if the sequence needs an operator's attention.
     pub(crate) fn is_near_exhaustion(&self) -> bool {
-        self.outlook().is_near()
+        self.outlook().level() >= Level::Near
     }
 
     /// Returns the highest percentage in `WARN_AT` that the sequence has reached.
@@ -114,6 +114,13 @@ impl Headroom {
         let reached = |at: &u8| f64::from(*at) / 100.0 <= self.outlook().risk_ratio();
         WARN_AT.into_iter().find(reached)
     }
+}
+
+/// Returns whether the sequence is a used counter whose time left the node cannot estimate yet,
+/// because it has only recently begun to measure.
+pub(super) fn is_estimate_pending(sequence: &Sequence, rates: Option<&Rates>) -> bool {
+    let is_used_counter = !sequence.retired && sequence.time.is_none() && sequence.high.is_some();
+    is_used_counter && !rates.is_some_and(Rates::covers_interval)
 }
 
 /// The current headroom of the sequences that a scan has selected, and the totals of the others.
@@ -154,7 +161,9 @@ impl Scan {
             let rate = headroom.ids_per_second.unwrap_or(0.0);
             count += 1;
             ids_per_second += rate;
-            closest.add(headroom.outlook().urgency(), name);
+            // Idle sequences at the critical level are among the fullest. They must not take these
+            // places too, because a sequence with few days left would lose its alert.
+            closest.add(headroom.outlook().urgency().capped_at(Level::Near), name);
             fullest.add(whole(headroom.used_ratio * 1e15), name);
             busiest.add(whole(rate * 1e3), name);
             if let Some(ahead_ms) = headroom.ahead_ms {
@@ -451,18 +460,18 @@ mod tests {
 
     #[test]
     fn only_an_ongoing_rate_gives_a_time_left() {
-        for (rate, high, seconds_left, is_critical) in [
-            (None, 20, None, false),
-            (Some(UsageRate::Initial(10.0)), 20, None, false),
-            (Some(UsageRate::Ongoing(0.0)), 20, None, false),
-            (Some(UsageRate::Ongoing(10.0)), 20, Some(8), true),
-            (Some(UsageRate::Initial(10.0)), 96, None, true),
+        for (rate, high, seconds_left, level) in [
+            (None, 20, None, Level::Normal),
+            (Some(UsageRate::Initial(10.0)), 20, None, Level::Normal),
+            (Some(UsageRate::Ongoing(0.0)), 20, None, Level::Normal),
+            (Some(UsageRate::Ongoing(10.0)), 20, Some(8), Level::Critical),
+            (Some(UsageRate::Initial(10.0)), 96, None, Level::Critical),
         ] {
             let headroom = Headroom::with_rate(&used(high), rate, 0);
 
             assert_eq!(headroom.ids_per_second, rate.map(UsageRate::per_second));
             assert_eq!(headroom.exhausted_in_seconds, seconds_left, "{rate:?}");
-            assert_eq!(headroom.outlook().is_critical(), is_critical, "{rate:?}");
+            assert_eq!(headroom.outlook().level(), level, "{rate:?}");
         }
     }
 
@@ -545,7 +554,7 @@ mod tests {
     fn overview_reports_a_sequence_that_ends_soon_although_others_are_fuller() {
         let mut table = Table::default();
         for number in 0..2 * REPORTED_MAX {
-            table.restore(format!("idle{number}").parse().unwrap(), used(70));
+            table.restore(format!("idle{number}").parse().unwrap(), used(99));
             let ahead = Sequence {
                 settings: Settings::new(1, 1, 1 << 53, RangeCount::ONE).unwrap(),
                 time: Some(TimeLayout::TSO),
@@ -553,9 +562,9 @@ mod tests {
             };
             table.restore(format!("ahead{number}").parse().unwrap(), ahead);
         }
-        let in_an_hour = TimeLayout::TSO.floor(3_600_000);
+        let in_20_days = TimeLayout::TSO.floor(20 * 86_400_000);
         let ending = Sequence {
-            settings: Settings::new(1, 1, in_an_hour, RangeCount::ONE).unwrap(),
+            settings: Settings::new(1, 1, in_20_days, RangeCount::ONE).unwrap(),
             time: Some(TimeLayout::TSO),
             ..used(1)
         };

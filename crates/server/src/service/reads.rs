@@ -7,7 +7,7 @@ use highwater_common::sequence::{SequenceName, Settings};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::headroom::Headroom;
+use super::headroom::{Headroom, is_estimate_pending};
 use super::{Permission, RequestContext, Service, ServiceError, bulk};
 use crate::batcher::SubmitError;
 use crate::consensus::ReadError;
@@ -73,12 +73,14 @@ pub(crate) struct ListQuery {
     pub(crate) near_end: bool,
 }
 
-/// One page of sequences, in name order.
+/// One page of sequences.
 #[derive(Debug)]
 pub(crate) struct Page {
     pub(crate) sequences: Vec<SequenceStatus>,
     /// The `after` of the next page, if there is one.
     pub(crate) next: Option<SequenceName>,
+    /// Whether the page was chosen from counters whose time left the node cannot estimate yet.
+    pub(crate) estimates_pending: bool,
 }
 
 impl Service {
@@ -109,7 +111,7 @@ impl Service {
         ))
     }
 
-    /// Returns a page of sequences. Requires the `read` scope.
+    /// Returns a page of sequences in name order. Requires the `read` scope.
     pub(crate) async fn list(
         &self,
         context: RequestContext<'_>,
@@ -150,7 +152,7 @@ impl Service {
         prefix: Option<SequenceName>,
         limit: usize,
         consistency: Consistency,
-    ) -> Result<Vec<SequenceStatus>, ServiceError> {
+    ) -> Result<Page, ServiceError> {
         context.caller.check(Permission::Read)?;
         self.read(context, consistency).await?;
         let names = self.ranked_names(prefix, context.deadline).await?;
@@ -171,8 +173,15 @@ impl Service {
         let mut statuses = Vec::from_iter(statuses);
         statuses
             .sort_by_cached_key(|it| (Reverse(it.headroom.outlook().urgency()), it.name.clone()));
+        let estimates_pending = statuses
+            .iter()
+            .any(|it| is_estimate_pending(&it.sequence, rates.as_ref()));
         statuses.truncate(limit);
-        Ok(statuses)
+        Ok(Page {
+            sequences: statuses,
+            next: None,
+            estimates_pending,
+        })
     }
 
     /// Returns the names in the cached ranking for the prefix, or else in a new one.
@@ -261,7 +270,10 @@ pub(super) fn unsent_after(error: &ReadError) -> SubmitError {
 }
 
 fn page(table: &Table, query: &ListQuery, rates: Option<&Rates>, now_ms: u64) -> Page {
-    let rest = table.page(query.prefix.as_ref(), query.after.as_ref());
+    let mut estimates_pending = false;
+    let rest = table
+        .page(query.prefix.as_ref(), query.after.as_ref())
+        .inspect(|(_, found)| estimates_pending |= is_estimate_pending(found, rates));
     let mut in_order = rates.map(Rates::in_order);
     let matches_filter = |(name, found): &(&SequenceName, Sequence)| {
         let mut rise = || in_order.as_mut().and_then(|rate| rate(name, found));
@@ -274,7 +286,11 @@ fn page(table: &Table, query: &ListQuery, rates: Option<&Rates>, now_ms: u64) ->
     let sequences: Vec<SequenceStatus> = page.collect();
     let last = sequences.last().map(|last| last.name.clone());
     let next = last.filter(|_| rest.peek().is_some());
-    Page { sequences, next }
+    Page {
+        sequences,
+        next,
+        estimates_pending,
+    }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use std::num::NonZeroU32;
 
 use clap::Subcommand;
 use highwater_client::{ChangeStatus, Client, ClientError, Consistency, ListQuery, Reads, Run};
+use highwater_common::exhaustion::sort_by_urgency;
 use highwater_common::sequence::{SequenceName, TimeLayout};
 use highwater_common::wire::{
     Column, CreateBody, Number, Problem, ProblemCode, SequenceBody, SequencesBody,
@@ -172,7 +173,8 @@ struct List {
     /// Maximum number of sequences to list [default: all]
     #[arg(long, value_name = "N")]
     limit: Option<NonZeroU32>,
-    /// List only sequences that have used 80% of their ids or will be exhausted within 30 days
+    /// List only sequences that have used 80% of their ids or will be exhausted within 30 days,
+    /// the most urgent first
     #[arg(long)]
     near_end: bool,
     #[command(flatten)]
@@ -335,16 +337,23 @@ fn show(args: &Show, output: &Output) -> Result<(), CliError> {
 }
 
 fn list(args: &List, output: &Output) -> Result<(), CliError> {
-    let listed = args.read.connect.read(output, |client| {
+    let mut listed = args.read.connect.read(output, |client| {
         let reads = args.read.of(client);
         Ok(block_on(args.collect(reads))??)
     })?;
     let table = if args.near_end {
+        sort_by_urgency(&mut listed.sequences);
         exhaustion_table(&listed)
     } else {
         list_table(&listed)
     };
     output.data(table, &listed)?;
+    if args.near_end && listed.estimates_pending {
+        output.note(
+            "the node is still measuring usage, so counters with little time left may be missing; \
+             repeat the command in 5 minutes",
+        );
+    }
     if let Some(last) = &listed.next {
         output.note(format_args!(
             "more sequences follow; continue with --after {last}"
@@ -428,6 +437,7 @@ impl List {
         let mut listed = SequencesBody {
             sequences: Vec::new(),
             next: self.after.clone(),
+            estimates_pending: false,
         };
         let limit = self.limit.map_or(u32::MAX, NonZeroU32::get);
         loop {
@@ -444,6 +454,7 @@ impl List {
             let page = reads.list_sequences(&query).await?;
             listed.sequences.extend(page.sequences);
             listed.next = page.next;
+            listed.estimates_pending |= page.estimates_pending;
             if listed.next.is_none() {
                 return Ok(listed);
             }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use highwater_common::exhaustion::{Outlook, is_fully_reserved};
+use highwater_common::exhaustion::{Level, Outlook, is_fully_reserved};
 use highwater_common::health::{Failure, Members};
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{ClusterBody, MemberBody, MemberDisk, SequenceBody};
@@ -179,10 +179,10 @@ fn draw_sequences(
     colours: Colours,
 ) {
     let row = |sequence: &SequenceBody| {
-        let style = match Outlook::of(sequence) {
-            outlook if outlook.is_critical() => colours.style(Color::Red),
-            outlook if outlook.is_near() => colours.style(Color::Yellow),
-            _ => Style::new(),
+        let style = match Outlook::of(sequence).level() {
+            Level::Critical => colours.style(Color::Red),
+            Level::Near => colours.style(Color::Yellow),
+            Level::Normal => Style::new(),
         };
         let exhausted_in = match (sequence.next, layout_and_end(sequence)) {
             (None, _) if is_fully_reserved(sequence) => "fully reserved".to_owned(),

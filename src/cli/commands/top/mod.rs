@@ -7,14 +7,13 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use highwater_client::{Client, ClientError, Consistency, ListQuery};
-use highwater_common::exhaustion::Outlook;
+use highwater_common::exhaustion::sort_by_urgency;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
     ClusterBody, HealthProblemKind, HealthVerdict, MemberBody, SequenceBody,
@@ -84,6 +83,9 @@ struct Sample {
     status: ClusterBody,
     /// Closest to exhaustion first.
     sequences: Vec<SequenceBody>,
+    /// Whether the node cannot estimate the counters' time left yet.
+    #[serde(skip)]
+    estimates_pending: bool,
 }
 
 /// Polls the cluster for samples.
@@ -128,6 +130,7 @@ impl Poller {
         Ok(Sample {
             status,
             sequences: sort_by_exhaustion(known.into_iter(), self.prefix.as_ref()),
+            estimates_pending: listed.estimates_pending,
         })
     }
 }
@@ -153,7 +156,7 @@ fn sort_by_exhaustion(
     let known: BTreeMap<SequenceName, SequenceBody> = known.collect();
     let mut sequences: Vec<SequenceBody> = known.into_values().collect();
     sequences.retain(|sequence| !sequence.retired);
-    sequences.sort_by_key(|sequence| Reverse(Outlook::of(sequence).urgency()));
+    sort_by_urgency(&mut sequences);
     first_with_match(&sequences, SHOWN_MAX, prefix)
         .cloned()
         .collect()

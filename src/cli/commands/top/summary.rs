@@ -1,8 +1,8 @@
 //! The summary at the top of `highwater top`: leader, quorum, next exhaustion and disk health.
 
-use highwater_common::exhaustion::{HORIZON_SECONDS, Outlook, is_fully_reserved};
+use highwater_common::exhaustion::{HORIZON_SECONDS, Level, Outlook, is_fully_reserved};
 use highwater_common::wire::{
-    ClusterBody, HealthProblemBody, HealthProblemKind, HealthVerdict, MemberDisk, SequenceBody,
+    ClusterBody, HealthProblemBody, HealthProblemKind, HealthVerdict, MemberDisk,
 };
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::text::{Line, Span};
@@ -39,7 +39,7 @@ pub(super) fn lines(
         let mut part = || Line::raw(format!(" {}", parts.next().unwrap_or_default()));
         return [title, stale, part(), part(), part()];
     }
-    let exhaustion = exhaustion_line(&sample.sequences, colours);
+    let exhaustion = exhaustion_line(sample, colours);
     let [leader, quorum] = quorum_lines(&sample.status, colours);
     [
         title,
@@ -133,34 +133,35 @@ fn style(verdict: HealthVerdict, colours: Colours) -> Style {
     }
 }
 
-/// Returns the line that shows which sequence will be exhausted first, and when.
-fn exhaustion_line(sequences: &[SequenceBody], colours: Colours) -> Line<'static> {
-    let Some(first) = sequences.first() else {
+/// Returns the line about the sequence that is closest to exhaustion.
+fn exhaustion_line(sample: &Sample, colours: Colours) -> Line<'static> {
+    let Some(first) = sample.sequences.first() else {
         return Line::raw(" No sequences to show. Create one: highwater sequence create NAME");
+    };
+    let style = match Outlook::of(first).level() {
+        Level::Critical => colours.alarm(),
+        Level::Near => colours.style(Color::Yellow),
+        Level::Normal if sample.estimates_pending => {
+            return Line::raw(
+                " Next exhaustion: unknown until the node has measured for 5 minutes.",
+            );
+        }
+        Level::Normal => Style::new(),
     };
     let name = fit::name(first.sequence.as_str(), NAME_CHARS_MAX);
     let used = used_percent(first);
-    match first.exhausted_in_seconds {
+    let text = match first.exhausted_in_seconds {
         _ if is_fully_reserved(first) => {
-            let text =
-                format!(" Sequence {name} is exhausted, except for any ids in the leader's cache.");
-            Line::styled(text, colours.alarm())
+            format!(" Sequence {name} is exhausted, except for any ids in the leader's cache.")
         }
-        _ if first.next.is_none() => {
-            let text = format!(" Sequence {name} is exhausted and rejects leases.");
-            Line::styled(text, colours.alarm())
-        }
+        _ if first.next.is_none() => format!(" Sequence {name} is exhausted and rejects leases."),
         Some(seconds @ ..HORIZON_SECONDS) => {
             let time = duration_in_words(seconds);
-            let text = format!(" Next exhaustion: {name} in {time} ({used}% used).");
-            if Outlook::of(first).is_critical() {
-                Line::styled(text, colours.alarm())
-            } else {
-                Line::raw(text)
-            }
+            format!(" Next exhaustion: {name} in {time} ({used}% used).")
         }
-        _ => Line::raw(format!(" Fullest sequence: {name} ({used}% used).")),
-    }
+        _ => format!(" Fullest sequence: {name} ({used}% used)."),
+    };
+    Line::styled(text, style)
 }
 
 fn disk_health_line(cluster: &ClusterBody, colours: Colours) -> Line<'static> {

@@ -67,6 +67,7 @@ fn sample() -> Sample {
             },
             sequence("photos", 0.0123),
         ],
+        estimates_pending: false,
     }
 }
 
@@ -345,6 +346,37 @@ fn full_idle_sequence_comes_before_one_that_lasts_centuries() {
 
     assert_eq!(lines[3], "Fullest sequence: photos (99.00% used).");
     assert_eq!(lines[13], "orders 900 100 90.00% - 100+ years");
+}
+
+#[test]
+fn idle_critical_sequence_is_an_alarm_although_another_ends_within_days() {
+    let mut sample = sample();
+    sample.sequences[1].used_ratio = 0.99;
+    sample.sequences = sort_by_exhaustion(sample.sequences.into_iter(), None);
+
+    let [_, _, _, line, _] = summary::lines(&sample, &Dashboard::default(), Colours::Enabled);
+
+    assert_eq!(line.to_string(), " Fullest sequence: photos (99.00% used).");
+    assert_eq!(line.style, Colours::Enabled.alarm());
+}
+
+#[test]
+fn pending_estimates_replace_only_a_summary_without_a_warning() {
+    for (used_ratio, expected) in [
+        (0.1, "Next exhaustion: unknown until the node has measured"),
+        (0.9, "Fullest sequence: orders (90.00% used)."),
+    ] {
+        let mut dashboard = Dashboard::default();
+        dashboard.add(Sample {
+            sequences: vec![sequence("orders", used_ratio)],
+            estimates_pending: true,
+            ..sample()
+        });
+
+        let shown = shown(&dashboard);
+
+        assert!(shown.contains(expected), "{shown}");
+    }
 }
 
 #[test]

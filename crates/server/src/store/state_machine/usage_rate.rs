@@ -312,6 +312,11 @@ pub(crate) struct Rates {
 }
 
 impl Rates {
+    /// Returns whether the node has measured for long enough to have [`UsageRate::Ongoing`] rates.
+    pub(crate) fn covers_interval(&self) -> bool {
+        self.window >= INTERVAL
+    }
+
     /// Returns the rate of one sequence, or `None` if it is new and its age is unknown.
     pub(crate) fn rate(&self, name: &SequenceName, sequence: &Sequence) -> Option<UsageRate> {
         self.rate_since(name, sequence, self.baseline.get(name))
@@ -337,7 +342,7 @@ impl Rates {
         let rise = self.rise(name, sequence, then);
         let over = |window: Duration| float(rise) / window.as_secs_f64();
         Some(match then {
-            Sampled::Marked(_) if self.window >= INTERVAL => UsageRate::Ongoing(over(self.window)),
+            Sampled::Marked(_) if self.covers_interval() => UsageRate::Ongoing(over(self.window)),
             Sampled::Marked(_) | Sampled::Unmarked => UsageRate::Initial(over(self.window)),
             // After a large import, most sequences are new and idle. Their age does not matter.
             Sampled::Absent if rise == 0 => UsageRate::Initial(0.0),

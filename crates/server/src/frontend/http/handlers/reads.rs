@@ -128,7 +128,11 @@ pub(crate) async fn list(
     };
     let service = api.service()?;
     let consistency = options.consistency;
-    let Page { sequences, next } = match options.order {
+    let Page {
+        sequences,
+        next,
+        estimates_pending,
+    } = match options.order {
         Order::Name => service.list(context, query, consistency).await?,
         Order::Exhaustion if query.after.is_some() || query.near_end => {
             let reason = "order=exhaustion cannot be combined with after or near_end".to_owned();
@@ -137,14 +141,14 @@ pub(crate) async fn list(
         Order::Exhaustion => {
             let ranked =
                 service.closest_to_exhaustion(context, query.prefix, query.limit, consistency);
-            Page {
-                sequences: ranked.await?,
-                next: None,
-            }
+            ranked.await?
         }
     };
-    let sequences = sequences.into_iter().map(describe).collect();
-    Ok(Json(SequencesBody { sequences, next }))
+    Ok(Json(SequencesBody {
+        sequences: sequences.into_iter().map(describe).collect(),
+        next,
+        estimates_pending,
+    }))
 }
 
 /// Builds the response body for a sequence.

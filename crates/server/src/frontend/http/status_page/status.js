@@ -3,13 +3,15 @@
 import { STEP_SECONDS_MAX, charts, withRates } from "./charts.js";
 import { PREFIX, Refused, ask, events, firstThere, hasToken, isOneNode, keepToken, linkTo, pageOf } from "./node.js";
 import * as summary from "./summary.js";
-import { ROWS_MAX, byEnd, showEvent, showMembers, showSequences, startEvents } from "./tables.js";
+import { ROWS_MAX, showEvent, showMembers, showSequences, startEvents } from "./tables.js";
 import { moment } from "./words.js";
 
 const LOOK_INTERVAL = 2_000;
 // Lists are large and change slowly.
 const LIST_INTERVAL = 5_000;
 const LIST_LIMIT = 1_000;
+// How long one node's list with estimates is shown instead of the lists of nodes that have none yet.
+const ESTIMATES_AGE_MAX = 60_000;
 // The error codes that another token can fix.
 const TOKEN_CODES = ["unauthenticated", "denied"];
 
@@ -24,6 +26,8 @@ const seen = { cluster: null, samples: null, clusterAt: null, listAt: null, end:
 // What is wrong, by what found it.
 const troubles = new Map();
 let addToCharts = null;
+// The latest list with estimates, and its time.
+let estimated = null;
 
 function say(who, what) {
     troubles.set(who, what);
@@ -161,9 +165,9 @@ function saveState() {
 }
 
 async function list() {
-    const all = await ranked({});
+    const all = preferEstimated(await ranked({}));
     seen.listAt = new Date();
-    showEnd(summary.end(all.sequences.filter(({ retired }) => !retired)));
+    showEnd(summary.end(all.sequences.filter(({ retired }) => !retired), all.areEstimatesPending));
     const begin = state.get("find") ?? "";
     const found = begin ? await ranked({ prefix: begin }).catch(nothingFound) : all;
     // The filter has changed meanwhile, and has a request of its own.
@@ -172,18 +176,29 @@ async function list() {
     }
     // No longer prefix could find the sequence with exactly this name, so it comes first.
     const isMatch = ({ sequence }) => sequence === begin;
-    showSequences(found.sequences.sort((one, other) => isMatch(other) - isMatch(one)));
+    showSequences([...found.sequences].sort((one, other) => isMatch(other) - isMatch(one)));
     find("#more").textContent = more(found, found.sequences.some(isMatch));
     say(list, "");
 }
 
-// Returns the first page of the matching sequences, sorted. If more match, it adds those that the node ranks
-// closest to exhaustion.
+// Returns the matching sequences that the node ranks closest to exhaustion, in its order, and then the rest of the first page.
 async function ranked(which) {
-    const page = await sequences(which);
-    const closest = page.next === null ? [] : (await sequences({ ...which, order: "exhaustion", limit: ROWS_MAX })).sequences;
-    const byName = new Map([...page.sequences, ...closest].map((sequence) => [sequence.sequence, sequence]));
-    return { sequences: [...byName.values()].sort(byEnd), next: page.next };
+    const [closest, page] = await Promise.all([sequences({ ...which, order: "exhaustion", limit: ROWS_MAX }), sequences(which)]);
+    const names = new Set(closest.sequences.map(({ sequence }) => sequence));
+    const rest = page.sequences.filter(({ sequence }) => !names.has(sequence));
+    return { sequences: [...closest.sequences, ...rest], next: page.next, areEstimatesPending: closest.estimates_pending };
+}
+
+// A proxy alternates between a restarted node and the others, and the verdict must not alternate with them.
+function preferEstimated(all) {
+    const now = Date.now();
+    if (!all.areEstimatesPending) {
+        // Without a used counter, a list has no estimates to keep.
+        const hasUsedCounter = all.sequences.some(({ retired, time, high }) => !retired && !time && high !== null);
+        estimated = hasUsedCounter ? { all, at: now } : null;
+        return all;
+    }
+    return !isOneNode() && estimated && now - estimated.at < ESTIMATES_AGE_MAX ? estimated.all : all;
 }
 
 function sequences(which) {

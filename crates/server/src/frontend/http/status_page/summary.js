@@ -119,8 +119,8 @@ export function isFullyReserved({ remaining, cache }) {
     return Number(remaining) === 0 && cache > 0;
 }
 
-// Of these sequences, sorted by what ends first.
-export function end(sequences) {
+// Returns the card for active sequences in the order of the node's ranking.
+export function end(sequences, areEstimatesPending) {
     const ended = sequences.filter((sequence) => Number(sequence.remaining) === 0 && !isFullyReserved(sequence));
     if (0 < ended.length) {
         const others = ended.length === 1 ? "" : ` and ${ended.length - 1} more`;
@@ -135,6 +135,9 @@ export function end(sequences) {
     }
     const [state, seconds] = [urgency(first), first.exhausted_in_seconds ?? Infinity];
     const used = `${shortened(first.sequence)} is ${percent(first)} used`;
+    if (!state && areEstimatesPending) {
+        return ["", "No estimate yet", "The node needs 5 minutes to measure how fast ids are used."];
+    }
     if (!state) {
         return ["ok", "OK", seconds === Infinity ? `Fullest: ${used}.` : `${used}, with ${duration(seconds)} left.`];
     }

@@ -4,8 +4,6 @@ import { followsClock, happened, isFullyReserved, isQuorumLost, isSlow, isUnreac
 import { count, duration, endDate, exact, layout, milliseconds, percent } from "./words.js";
 
 export const ROWS_MAX = 100;
-// An estimate beyond 100 years says nothing useful, so it ranks like an idle sequence.
-const HORIZON_SECONDS = 100 * 365 * 86_400;
 const P99_MS_SLOW = 1_000;
 const ROLES = { leader: "Leader", follower: "Follower", learner: "Learner" };
 
@@ -32,15 +30,6 @@ export function showSequences(sequences) {
         rate(sequence.ids_per_second),
         timeLeft(sequence),
     ]));
-}
-
-// What ends first, first; then what is fullest. A retired one ends no more.
-export function byEnd(one, other) {
-    const left = (sequence) => Number(sequence.remaining) === 0 ? 0 : Math.min(sequence.exhausted_in_seconds ?? Infinity, HORIZON_SECONDS);
-    const [first, second] = [one, other].map(left);
-    return one.retired - other.retired
-        || !urgency(one) - !urgency(other)
-        || (first === second ? other.used_ratio - one.used_ratio : first - second);
 }
 
 // Empties the list of events, which then shows those of this node.
