@@ -1,7 +1,5 @@
 //! Tests of the order of sequences that are near exhaustion, in the commands and in the API.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use highwater::chaos::ClusterSize;
 use serde_json::{Value, json};
 
@@ -26,20 +24,21 @@ async fn worst_level_comes_first() {
         output
     };
     let list = |line: &str| serde_json::from_str::<Value>(&run(line).out).unwrap();
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    let in_20_days = (now.as_millis() + 20 * 86_400_000) << 10;
-    run(&format!(
-        "sequence create b-days --time 0:10 --max-value {in_20_days}"
-    ));
+    // Only this sequence has a time left. It is 85% used.
+    run("sequence create b-timed --time js");
+    let advance = format!("{url}/v1/sequences/b-timed/advance");
+    let target = json!({"to": (1_u64 << 53) / 100 * 85});
+    let advanced = send("POST", &advance, &target.to_string(), &[]).await;
+    assert_eq!(advanced.status, 200, "{}", advanced.text);
     let counters = json!([
-        {"sequence": "a-fuller", "at_least": 850, "max_value": 1_000},
+        {"sequence": "a-fuller", "at_least": 900, "max_value": 1_000},
         {"sequence": "c-critical", "at_least": 993, "max_value": 1_000},
         {"sequence": "d-normal", "at_least": 1, "max_value": 1_000},
     ]);
     let sequences = format!("{url}/v1/sequences");
     let imported = send("POST", &sequences, &counters.to_string(), &[]).await;
     assert_eq!(imported.status, 200, "{}", imported.text);
-    let worst_first = ["c-critical", "b-days", "a-fuller"];
+    let worst_first = ["c-critical", "b-timed", "a-fuller"];
 
     let table = run("sequence list --near-end").out;
     let rows = table.lines().skip(1);
@@ -52,9 +51,9 @@ async fn worst_level_comes_first() {
 
     // Pages still follow the names, so that none is skipped or repeated.
     let first = list("sequence list --near-end --json --limit 2");
-    assert_eq!(names(&first), ["b-days", "a-fuller"]);
-    assert_eq!(first["next"], "b-days");
-    let rest = list("sequence list --near-end --json --after b-days");
+    assert_eq!(names(&first), ["b-timed", "a-fuller"]);
+    assert_eq!(first["next"], "b-timed");
+    let rest = list("sequence list --near-end --json --after b-timed");
     assert_eq!(names(&rest), ["c-critical"]);
 }
 

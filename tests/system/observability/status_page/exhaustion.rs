@@ -6,11 +6,15 @@ use highwater::chaos::{ClusterSize, LocalCluster};
 use highwater_harness::{FaultyClock, find_faketime};
 use serde_json::{Value, json};
 
-use crate::support::browser::{Page, now_ms};
-use crate::support::cluster::{WAIT_TIMEOUT, program, program_under, send, start_cluster};
+use crate::support::browser::Page;
+use crate::support::cluster::{WAIT_TIMEOUT, program_under, send, start_cluster};
 use crate::support::node::{wait_for, wait_until};
 
 const CARD_STATE: &str = "document.querySelector('#end').className";
+/// The ids per 5 minutes at which `orders` lasts about 6 hours.
+const SIX_HOURS: u32 = 3_000;
+/// The ids per 5 minutes at which `orders` lasts about 2 weeks.
+const TWO_WEEKS: u32 = 50;
 
 async fn change(method: &str, url: &str, path: &str, body: Value) {
     let url = format!("{url}/v1/sequences/{path}");
@@ -69,11 +73,11 @@ impl FastNode {
         .await
     }
 
-    /// Leases 3,000 ids and skips 5 minutes, which leaves `orders` about 6 hours. The node must have
-    /// started after the first grant. Returns the list with the estimate.
-    async fn measure(&mut self) -> Value {
+    /// Leases `count` ids and skips 5 minutes. The node must have started after the first grant.
+    /// Returns the list with the estimate.
+    async fn measure(&mut self, count: u32) -> Value {
         self.wait_for_field("ids_per_second").await;
-        let lease = json!({"count": 3_000});
+        let lease = json!({"count": count});
         change("POST", &self.url(), "orders/leases", lease).await;
         self.offset_seconds += 300;
         self.clock.set(self.offset_seconds).unwrap();
@@ -98,7 +102,7 @@ async fn restarted_node_gives_no_verdict_until_it_has_an_estimate() {
     assert_eq!(card, "No estimate yet");
     assert_eq!(page.run(CARD_STATE).await, "");
 
-    node.measure().await;
+    node.measure(SIX_HOURS).await;
 
     page.wait_for("#end .answer", |text| text.contains(" hours "))
         .await;
@@ -115,7 +119,7 @@ async fn warning_does_not_alternate_between_the_nodes_behind_a_proxy() {
     let directory = tempfile::tempdir().unwrap();
     let mut node = FastNode::start(directory.path()).await;
     node.restart().await;
-    let estimated = node.measure().await;
+    let estimated = node.measure(SIX_HOURS).await;
     node.restart().await;
     let mut page = Page::open(&node.url()).await;
     page.wait_for("#health", |text| text == "Healthy").await;
@@ -149,17 +153,15 @@ async fn warning_does_not_alternate_between_the_nodes_behind_a_proxy() {
 }
 
 #[tokio::test]
-#[ignore = "needs Chromium: run scripts/test-release"]
-async fn idle_sequence_with_few_ids_comes_before_one_with_20_days_left() {
+#[ignore = "needs Chromium and libfaketime: run scripts/test-release"]
+async fn idle_sequence_with_few_ids_comes_before_one_with_weeks_left() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = start_cluster(directory.path(), ClusterSize::One, program(), &[]).await;
-    let url = cluster.url(1).unwrap();
+    let mut node = FastNode::start(directory.path()).await;
+    let url = node.url();
+    node.restart().await;
+    node.measure(TWO_WEEKS).await;
     let mut page = Page::open(&url).await;
-    page.wait_for("#health", |text| text == "Healthy").await;
-    let end_ms = now_ms(&mut page).await + (20 * 24 + 12) * 3_600_000;
-    let settings = json!({"time": {"since_ms": 0, "shift": 10}, "max_value": end_ms << 10});
-    change("PUT", &url, "events", settings).await;
-    page.wait_for("#end .answer", |text| text == "20 days left")
+    page.wait_for("#end .answer", |text| text.ends_with(" days left"))
         .await;
     assert_eq!(page.run(CARD_STATE).await, "warn");
 
