@@ -91,7 +91,7 @@ pub(crate) async fn run(
         comparison.obstacles,
         comparison.differences,
         comparison.local_keys,
-        comparison.peers.missing().collect(),
+        Vec::from_iter(comparison.peers.missing()),
         comparison.undecided,
     ]
     .concat();

@@ -11,6 +11,8 @@ pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequ
 pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");
 pub(super) const CONSTRAINTS: &str = include_str!("../../clients/postgres/constraints.sql");
 pub(super) const COLUMNS: &str = include_str!("../../clients/postgres/columns.sql");
+pub(super) const COMPARED_COLUMNS: &str =
+    include_str!("../../clients/postgres/compared_columns.sql");
 pub(super) const DEPENDENTS: &str = include_str!("../../clients/postgres/dependents.sql");
 pub(super) const REGISTERS: &str = include_str!("../../clients/postgres/registers.sql");
 pub(super) const HELD_IDS: &str = include_str!("../../clients/postgres/held_ids.sql");

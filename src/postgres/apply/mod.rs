@@ -49,7 +49,7 @@ pub(crate) enum Progress<'a> {
     Warning(&'a Finding),
 }
 
-/// Applies the plan, and updates its preview with the actual first ids and the warnings.
+/// Applies the plan, and updates its preview with the actual first ids and the findings.
 pub(crate) async fn run(
     plan: &mut Plan<'_>,
     client: &Client,
@@ -106,6 +106,11 @@ pub(crate) async fn run(
     }
 
     let applied = Box::pin(convert_all(plan, &conversions, options, &report)).await?;
+    // Writers have kept inserting since the preview, and no later run compares these tables.
+    for table in &plan.new_tables {
+        let collision = table.find_collision(plan.shards).await?;
+        plan.preview.problems.extend(collision);
+    }
     setup::lift_caps(plan, options).await?;
     bands::finish(plan, options).await?;
     // This comes last, so that a blocked sequence does not keep another from getting a new range.

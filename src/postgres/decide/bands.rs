@@ -51,7 +51,7 @@ impl Bands {
         converted: ConvertedKeys,
     ) -> Self {
         let omitted_key = omitted_key(surveys, sequences);
-        let has_unlisted_shard = peers.missing().next().is_some();
+        let has_unlisted_shard = peers.missing().is_some();
         let is_alone = surveys.len() == 1 && !has_unlisted_shard;
         let are_expected = converted == ConvertedKeys::SomeBuffered && !is_alone;
         let none = Self {

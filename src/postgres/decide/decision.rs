@@ -253,8 +253,8 @@ impl Group<'_> {
 
     /// Returns whether the keys join a sequence from which only unlisted shards have taken ids.
     fn has_unknown_shards(&self, found: &SequenceBody, wanted: &Wanted) -> bool {
-        // The records of that shard name the others. A stand-in has never leased.
-        if (self.parts.iter()).any(|it| it.knows_sequence() && !it.uses_stand_in()) {
+        // The records of that shard name the others.
+        if self.has_converted_shard() {
             return false;
         }
         let settings = settings_of(found);

@@ -131,19 +131,8 @@ impl<'a> Part<'a> {
         keys.filter_map(|key| Some((key, key.source.local_sequence()?)))
     }
 
-    /// Returns whether this is a detached copy, which keeps the records of its original, but none of its ids.
     pub(crate) fn is_detached(&self) -> bool {
-        self.shard().setup.has_stand_in && !self.survey.has_own_range()
-    }
-
-    /// Returns whether this is a detached copy of another cluster's shard, from whose record this
-    /// cluster's sequence may have been created. Such a sequence has the recorded `start`.
-    pub(crate) fn may_be_staging_copy(&self, cluster: &str, start: u64) -> bool {
-        let Some(record) = self.record.filter(|_| self.is_detached()) else {
-            return false;
-        };
-        let is_from_another = record.cluster.as_ref().is_some_and(|it| it != cluster);
-        is_from_another && record.settings.is_some_and(|it| it.start == start)
+        self.survey.is_detached()
     }
 
     pub(crate) fn recorded_mark(&self) -> Option<u64> {
@@ -212,6 +201,11 @@ impl<'a> Group<'a> {
 
     pub(crate) fn locals(&self) -> impl Iterator<Item = (&Part<'a>, &Local<'a>)> {
         (self.parts.iter()).flat_map(|part| part.locals.iter().map(move |local| (part, local)))
+    }
+
+    /// Returns whether a listed shard already takes its ids from the sequence. A stand-in takes none.
+    pub(crate) fn has_converted_shard(&self) -> bool {
+        (self.parts.iter()).any(|part| part.knows_sequence() && !part.uses_stand_in())
     }
 
     /// Returns the advice for leaving these keys out. Only its table can name a key without a local sequence.

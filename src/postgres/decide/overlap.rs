@@ -2,23 +2,100 @@
 //!
 //! Local sequences start low, so the lowest ids show most collisions. Bounds alone would also report
 //! interleaved ids, and a row that only one shard has below its band.
+//!
+//! Equal rows under one id are harmless, as in a lookup table. Different rows are a collision.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
+
+use crate::postgres::decide::group::{Local, Part};
+use crate::postgres::state::keys::Key;
+use crate::postgres::state::survey::Survey;
 
 /// The number of ids in a sample.
 pub(crate) const SAMPLED_IDS: usize = 1_000;
 
+/// The state of a key before a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyState {
+    /// It takes its ids from the cluster or from a native range.
+    Converted,
+    /// It has counted locally since before its shard was converted, so its collisions are expected.
+    Unconverted,
+    /// A migration has created or rebuilt it on a converted shard, and it counts locally.
+    New,
+}
+
+impl KeyState {
+    /// Returns the state of a key that a local sequence supplies.
+    pub(crate) fn of_local(part: &Part<'_>, local: &Local<'_>, key: &Key) -> Self {
+        let Local { sequence, keys, .. } = local;
+        let Some(range) = local.range else {
+            if postdates_conversion(part.survey, key.relation_oid.max(sequence.oid)) {
+                return Self::New;
+            }
+            return Self::Unconverted;
+        };
+        // The sequence of a copy has stayed within the range.
+        if range.confines(sequence) {
+            return Self::Converted;
+        }
+        // The operator removes the bounds of a sequence to load fixtures.
+        if range.belongs_to(&part.shard().setup, sequence, keys) {
+            return Self::Converted;
+        }
+        Self::New
+    }
+
+    /// Returns the state of the keys that have the shared default.
+    pub(crate) fn of_shared(part: &Part<'_>) -> Self {
+        if part.uses_stand_in() {
+            Self::Unconverted
+        } else {
+            Self::Converted
+        }
+    }
+}
+
+/// Returns whether the relation with this number was created after the conversion of its shard.
+///
+/// No record lists the keys that an interrupted or a partial conversion has left, but PostgreSQL
+/// numbers its objects in the order of their creation. The restore of a dump creates the schemas
+/// first, so all keys then count as later ones. If the 32-bit counter has wrapped around since the
+/// conversion, a later key can count as an earlier one.
+fn postdates_conversion(survey: &Survey, oid: u32) -> bool {
+    // The stand-in has supplied the ids of this database.
+    if survey.is_detached() {
+        return false;
+    }
+    // Release 0.7.0 and the scripts have left no record, but only converted keys.
+    if survey.records.shard.is_none() && survey.converted().next().is_none() {
+        return false;
+    }
+    let schema_oid = survey.shard.setup.schema_oid;
+    schema_oid.is_some_and(|schema_oid| oid > schema_oid)
+}
+
 /// The ids that one table stores.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 pub(crate) struct Sample {
     /// Its lowest distinct ids, in ascending order.
     pub(crate) lowest_ids: Vec<u64>,
     pub(crate) highest_id: Option<u64>,
-    /// Whether its key has yet to be converted.
-    pub(crate) is_new: bool,
+    /// Whether its key counts locally.
+    pub(crate) is_local: bool,
 }
 
-/// The evidence that a new key shares ids with another table.
+/// The rows that one table of a converted shard stores under some ids.
+#[derive(Debug)]
+pub(crate) struct Rows {
+    pub(crate) state: KeyState,
+    /// A hash of the rows of each id.
+    pub(crate) hashes: BTreeMap<u64, String>,
+}
+
+/// The evidence that a local key shares ids with another table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Overlap {
     /// Two tables store this id.
@@ -32,7 +109,7 @@ pub(crate) enum Overlap {
 struct Span {
     first: u64,
     last: u64,
-    is_new: bool,
+    is_local: bool,
 }
 
 impl Sample {
@@ -50,37 +127,69 @@ impl Sample {
         Span {
             first,
             last,
-            is_new: self.is_new,
+            is_local: self.is_local,
         }
     }
 }
 
-/// Returns the overlap of a new key with another table, if there is one.
-pub(crate) fn find(samples: &[Sample]) -> Option<Overlap> {
-    let ids = samples.iter().flat_map(Sample::ids);
+/// Returns the overlap of a local key with another table, if there is one.
+pub(crate) fn find<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Option<Overlap> {
+    let samples = Vec::from_iter(samples);
+    let ids = samples.iter().copied().flat_map(Sample::ids);
     if let Some(id) = first_shared_id(ids.clone().collect()) {
         return Some(Overlap::Repeated(id));
     }
-    let spans = ids.chain(samples.iter().filter_map(Sample::rest));
+    let spans = ids.chain(samples.iter().copied().filter_map(Sample::rest));
     first_shared_id(spans.collect()).map(Overlap::Possible)
 }
 
-/// Returns the lowest id that is in a span of a new key and in another span.
+/// Returns the ids that are in the sample of a local key and in another sample.
+pub(crate) fn repeated_ids<'a>(samples: impl Iterator<Item = &'a Sample>) -> BTreeSet<u64> {
+    let mut seen = BTreeSet::new();
+    let mut repeated = BTreeSet::new();
+    let mut local = BTreeSet::new();
+    for sample in samples {
+        for &id in &sample.lowest_ids {
+            if !seen.insert(id) {
+                repeated.insert(id);
+            }
+            if sample.is_local {
+                local.insert(id);
+            }
+        }
+    }
+    &repeated & &local
+}
+
+/// Returns the lowest id under which a new key and another table store different rows.
+pub(crate) fn first_collision(tables: &[Rows]) -> Option<u64> {
+    let mut versions: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for (id, hash) in tables.iter().flat_map(|table| &table.hashes) {
+        versions.entry(id).or_default().insert(hash);
+    }
+    let new = tables.iter().filter(|table| table.state == KeyState::New);
+    new.flat_map(|table| table.hashes.keys())
+        .filter(|id| versions.get(id).is_some_and(|hashes| hashes.len() > 1))
+        .min()
+        .copied()
+}
+
+/// Returns the lowest id that is in a span of a local key and in another span.
 fn first_shared_id(mut spans: Vec<Span>) -> Option<u64> {
     spans.sort_unstable();
     let mut highest_id = None;
-    let mut highest_new_id = None;
+    let mut highest_local_id = None;
     for span in spans {
-        let reached = if span.is_new {
+        let reached = if span.is_local {
             highest_id
         } else {
-            highest_new_id
+            highest_local_id
         };
         if reached >= Some(span.first) {
             return Some(span.first);
         }
         highest_id = highest_id.max(Some(span.last));
-        highest_new_id = highest_new_id.max(span.is_new.then_some(span.last));
+        highest_local_id = highest_local_id.max(span.is_local.then_some(span.last));
     }
     None
 }
@@ -89,45 +198,74 @@ fn first_shared_id(mut spans: Vec<Span>) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn new(lowest_ids: &[u64], highest_id: u64) -> Sample {
+    fn local(lowest_ids: &[u64], highest_id: u64) -> Sample {
         Sample {
             lowest_ids: lowest_ids.to_vec(),
             highest_id: Some(highest_id),
-            is_new: true,
+            is_local: true,
         }
     }
 
     fn converted(lowest_ids: &[u64], highest_id: u64) -> Sample {
         Sample {
-            is_new: false,
-            ..new(lowest_ids, highest_id)
+            is_local: false,
+            ..local(lowest_ids, highest_id)
         }
     }
 
     #[test]
     fn distinct_ids_do_not_overlap() {
-        assert_eq!(find(&[new(&[1, 3], 3), new(&[2, 4], 4)]), None);
-        assert_eq!(find(&[new(&[1, 500], 600), new(&[100], 200)]), None);
+        assert_eq!(find(&[local(&[1, 3], 3), local(&[2, 4], 4)]), None);
+        assert_eq!(find(&[local(&[1, 500], 600), local(&[100], 200)]), None);
     }
 
     #[test]
     fn converted_keys_are_not_compared_with_each_other() {
-        let samples = [converted(&[1], 9), converted(&[1], 9), new(&[10], 10)];
+        let samples = [converted(&[1], 9), converted(&[1], 9), local(&[10], 10)];
 
         assert_eq!(find(&samples), None);
     }
 
     #[test]
     fn id_in_two_samples_is_repeated() {
-        let samples = [new(&[1], 9), converted(&[5, 20], 20), new(&[20], 20)];
+        let samples = [local(&[1], 9), converted(&[5, 20], 20), local(&[20], 20)];
 
         assert_eq!(find(&samples), Some(Overlap::Repeated(20)));
     }
 
     #[test]
     fn id_within_the_unread_ids_of_another_table_may_be_repeated() {
-        let samples = [new(&[1], 9), converted(&[5], 5)];
+        let samples = [local(&[1], 9), converted(&[5], 5)];
 
         assert_eq!(find(&samples), Some(Overlap::Possible(5)));
+    }
+
+    #[test]
+    fn only_the_ids_of_a_local_key_are_listed_as_repeated() {
+        let samples = [converted(&[1, 2], 2), converted(&[1], 1), local(&[2, 3], 3)];
+
+        assert_eq!(repeated_ids(samples.iter()), BTreeSet::from([2]));
+    }
+
+    fn rows(state: KeyState, hashes: &[(u64, &str)]) -> Rows {
+        let hashes = hashes.iter().map(|&(id, hash)| (id, hash.to_owned()));
+        Rows {
+            state,
+            hashes: hashes.collect(),
+        }
+    }
+
+    #[test]
+    fn collision_needs_a_new_key_and_a_different_row() {
+        let tables = [
+            rows(KeyState::Converted, &[(1, "a"), (3, "a")]),
+            rows(KeyState::Converted, &[(1, "b")]),
+            rows(KeyState::New, &[(2, "a"), (3, "b"), (4, "a")]),
+            rows(KeyState::New, &[(2, "a"), (4, "b")]),
+        ];
+
+        assert_eq!(first_collision(&tables[..2]), None);
+        assert_eq!(first_collision(&tables), Some(3));
+        assert_eq!(first_collision(&tables[1..]), Some(4));
     }
 }

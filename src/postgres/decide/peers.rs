@@ -26,11 +26,10 @@ pub(crate) struct Peers {
     unlisted: BTreeMap<String, String>,
     /// Whether a recorded shard is forgotten, or another database has replaced it.
     pub(crate) has_lost_shard: bool,
-    /// Whether each recorded shard that is not listed has a copy that is.
-    pub(crate) has_copy_of_each_missing: bool,
     /// The addresses of the recorded shards that this run forgets.
     pub(crate) forgotten: BTreeSet<String>,
-    /// Whether the operator has confirmed the list, as a whole or by correcting a record.
+    /// Whether the operator has confirmed the list, as a whole or by correcting a record of this
+    /// cluster's shards.
     pub(crate) is_confirmed: bool,
     /// The addresses to forget that no record has.
     unknown: Vec<String>,
@@ -38,7 +37,7 @@ pub(crate) struct Peers {
 
 impl Peers {
     /// Fails if an address to forget is that of a listed shard.
-    pub(crate) fn new(surveys: &[Survey], wanted: &Wanted) -> Result<Self, Finding> {
+    pub(crate) fn new(surveys: &[Survey], wanted: &Wanted, cluster: &str) -> Result<Self, Finding> {
         let mut ids = BTreeMap::new();
         let mut listed = BTreeMap::new();
         // A copy has the record of its original, so the originals choose first.
@@ -73,16 +72,17 @@ impl Peers {
         let forgotten = unlisted.extract_if(.., |_, address| is_gone(address));
         let forgotten = forgotten.map(|(_, address)| address).collect();
         let recorded: BTreeSet<_> = surveys.iter().flat_map(recorded_addresses).collect();
-        let (known, unknown): (Vec<_>, Vec<_>) =
-            (wanted.forgotten.iter().cloned()).partition(|address| recorded.contains(address));
-        let copies = surveys.iter().filter(|it| !it.is_original);
-        let copied = copies.filter_map(|it| Some(&it.records.shard.as_ref()?.id));
-        let copied = BTreeSet::from_iter(copied);
+        let mut unknown = wanted.forgotten.clone();
+        unknown.retain(|address| !recorded.contains(address));
+        // The records of another cluster's shards do not name the shards of this cluster.
+        let corrects_record = (surveys.iter())
+            .filter(|survey| survey.records_cluster(cluster))
+            .flat_map(recorded_addresses)
+            .any(|address| wanted.forgotten.contains(address));
         Ok(Self {
-            has_copy_of_each_missing: unlisted.keys().all(|id| copied.contains(id)),
             has_lost_shard: unlisted.len() < recorded_count || surveys.iter().any(is_restored),
             forgotten,
-            is_confirmed: wanted.forgets_unlisted || !known.is_empty(),
+            is_confirmed: wanted.forgets_unlisted || corrects_record,
             unknown,
             ids,
             listed,
@@ -114,17 +114,30 @@ impl Peers {
         })
     }
 
-    /// Returns a finding for each recorded shard that is not listed.
-    pub(crate) fn missing(&self) -> impl Iterator<Item = Finding> {
-        self.unlisted.values().map(|address| {
-            Finding::new(
-                format!("{address} was converted with these shards, but is not listed"),
+    /// Returns a finding that names all recorded shards that are not listed, if there are any.
+    pub(crate) fn missing(&self) -> Option<Finding> {
+        let addresses = BTreeSet::from_iter(self.unlisted.values().map(String::as_str));
+        let addresses = Vec::from_iter(addresses);
+        let forget = forget_hint(&addresses);
+        let staging = format!("if the listed databases are staging copies, see {STAGING}");
+        match addresses.as_slice() {
+            [] => None,
+            [only] => Some(Finding::new(
+                format!("{only} was converted with these shards, but is not listed"),
                 format!(
-                    "if the listed databases are staging copies, see {STAGING}; otherwise list it; if it no longer exists or has another address, {}",
-                    forget_hint(address)
+                    "{staging}; otherwise list it; if it no longer exists or has another address, {forget}"
                 ),
-            ).caused_by("unlisted shard", address)
-        })
+            )),
+            [others @ .., last] => Some(Finding::new(
+                format!(
+                    "{} and {last} were converted with these shards, but are not listed",
+                    others.join(", ")
+                ),
+                format!(
+                    "{staging}; otherwise list them; if they no longer exist or have other addresses, {forget}"
+                ),
+            )),
+        }
     }
 
     /// Returns a finding for each address that cannot be forgotten.
@@ -149,8 +162,12 @@ fn is_restored(survey: &Survey) -> bool {
         && recorded.is_some_and(|location| *location != survey.shard.setup.location())
 }
 
-pub(crate) fn forget_hint(address: &str) -> String {
-    format!("run `convert` with --forget {}", shell::quote(address))
+pub(crate) fn forget_hint(addresses: &[&str]) -> String {
+    let arguments = Vec::from_iter(addresses.iter().copied().map(shell::quote));
+    format!(
+        "run `convert` with --forget {}",
+        arguments.join(" --forget ")
+    )
 }
 
 /// Returns the addresses of a shard's peers, and those at which it has received its ranges.

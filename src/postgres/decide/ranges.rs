@@ -256,7 +256,7 @@ fn owner_address(
         "if that database is still a shard, list it too; if it still takes inserts, or this one has lost commits \
          as in an asynchronous failover, run `convert` with --renew on only this shard, and then without it on \
          all shards; if it is this database, or was stopped and no commit was lost, {}",
-        peers::forget_hint(old)
+        peers::forget_hint(&[old])
     );
     Err(Finding::new(what, hint)
         .risking(Risk::RepeatedIds)

@@ -136,8 +136,7 @@ impl Group<'_> {
             return true;
         }
         // Rows were loaded with their ids, unless only they show what a lost cluster has granted.
-        let mut records = (self.surveys.iter()).flat_map(|it| it.records.sequences.values());
-        reading.has_unknown_leases && !records.any(|it| it.cluster.as_deref() == Some(cluster))
+        reading.has_unknown_leases && !self.surveys.iter().any(|it| it.records_cluster(cluster))
     }
 
     fn id_above_mark(&self, leased: &Leased, found: Option<&SequenceBody>) -> Option<Finding> {

@@ -69,7 +69,8 @@ impl<'a> Comparison<'a> {
         wanted: &Wanted,
         other_scopes: &[Scope],
     ) -> Result<Self, Error> {
-        let peers = Peers::new(surveys, wanted)?;
+        let cluster = client.cluster_id().await?;
+        let peers = Peers::new(surveys, wanted, &cluster)?;
         let mut comparison = Self {
             sequences: Vec::new(),
             stale_caps: Vec::new(),
@@ -81,7 +82,7 @@ impl<'a> Comparison<'a> {
             warnings: Vec::new(),
             needs_margin: false,
             peers,
-            cluster: client.cluster_id().await?,
+            cluster,
         };
         for survey in surveys {
             comparison.compare_installation(survey);

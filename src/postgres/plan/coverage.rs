@@ -1,7 +1,7 @@
 //! Decides whether a run of `convert` covers enough keys, shards and ids to leave the keys safe.
 //!
 //! `check` reports every key that counts locally and every shard that is not listed. `convert` refuses
-//! only if its success would hide a repeated id, and otherwise warns.
+//! only if its success would hide a repeated id or spend the ids of other shards, and otherwise warns.
 
 use std::collections::BTreeSet;
 
@@ -70,39 +70,42 @@ impl Gaps {
         surveys: &[Survey],
         wanted: &Wanted,
     ) {
-        let missing: Vec<_> = comparison.peers.missing().collect();
-        if missing.is_empty() {
+        let Some(missing) = comparison.peers.missing() else {
             return;
-        }
-        let with_harm = |harm: &str| {
-            let explained = missing.iter().cloned().map(|it| Finding {
-                what: format!("{}, and {harm}", it.what),
-                ..it
-            });
-            Vec::from_iter(explained)
+        };
+        let with_harm = |harm: &str| Finding {
+            what: format!("{}, and {harm}", missing.what),
+            ..missing.clone()
         };
         if recovered(comparison).next().is_some() {
             self.obstacles
-                .extend(with_harm("may hold ids that the cluster has lost"));
+                .push(with_harm("may hold ids that the cluster has lost"));
             return;
         }
         let new_keys = new_keys(comparison, surveys);
         // The advice to list the shards would spend their ranges too.
         if wanted.renews {
             self.obstacles.extend(new_keys.into_iter().map(skip_hint));
-            self.warnings.extend(missing.into_iter().map(|it| Finding {
+            self.warnings.push(Finding {
                 hint: format!(
                     "afterwards {CONVERT_HINT} without --renew, so that they record the new ranges"
                 ),
-                ..it
-            }));
+                ..missing
+            });
+            return;
+        }
+        // Staging copies would spend the ids of production, and a mark can never be lowered.
+        if surveys.iter().all(Survey::is_copy) {
+            self.obstacles.push(with_harm(
+                "each listed database is a copy, which would use up ids of this cluster",
+            ));
             return;
         }
         match new_keys.first() {
-            Some((key, _)) => self.obstacles.extend(with_harm(&format!(
+            Some((key, _)) => self.obstacles.push(with_harm(&format!(
                 "{key} would keep counting locally there"
             ))),
-            None => self.warnings.extend(missing),
+            None => self.warnings.push(missing),
         }
     }
 

@@ -7,8 +7,8 @@
 
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::decision::{Decision, PlannedSequence};
-use crate::postgres::decide::group::{Local, Part};
-use crate::postgres::decide::peers::UNLISTED;
+use crate::postgres::decide::group::{Group, Local, Part};
+use crate::postgres::decide::peers::{Peers, UNLISTED};
 use crate::postgres::error::{Error, Finding, Risk};
 use crate::postgres::plan::comparison::Comparison;
 use crate::postgres::read::positions;
@@ -29,10 +29,11 @@ pub(super) async fn obstacles(
         if !decision.limits.overlaps && !wanted.joins {
             continue;
         }
+        if !may_omit_shard(&comparison.peers, group, decision) {
+            continue;
+        }
         let granted = [decision.settings.start, granted_id];
-        let parts = parts_of(group, shards);
-        let parts = parts.filter(|(_, part)| may_omit_shard(comparison, decision, part));
-        let found = each(parts, async |(shard, part)| {
+        let found = each(parts_of(group, shards), async |(shard, part)| {
             let id = highest_local_id(shard, part, granted).await?;
             Ok(id.map(|id| obstacle(group.name.as_str(), id).on(shard)))
         });
@@ -41,19 +42,21 @@ pub(super) async fn obstacles(
     Ok(obstacles)
 }
 
-/// Returns whether a shard that is not listed may hold ids of the sequence that this part stores.
-fn may_omit_shard(comparison: &Comparison<'_>, decision: &Decision, part: &Part<'_>) -> bool {
-    let peers = &comparison.peers;
-    // Staging copies record the shards of production, which lease from another cluster. A shard that
-    // has missed a recovery also records another cluster, but it comes without copies of the others.
-    if part.may_be_staging_copy(&comparison.cluster, decision.settings.start) {
-        return !peers.has_copy_of_each_missing;
-    }
-    if peers.missing().next().is_some() {
+/// Returns whether a shard that is not listed may hold ids of the sequence.
+fn may_omit_shard(peers: &Peers, group: &Group<'_>, decision: &Decision) -> bool {
+    if peers.missing().is_some() {
         return true;
     }
+    // The records of that shard name the others.
+    if group.has_converted_shard() {
+        return false;
+    }
     // Only the operator knows whether the shards that no record names still exist.
-    decision.has_unknown_shards && !peers.is_confirmed
+    if peers.is_confirmed {
+        return false;
+    }
+    // A forgotten address then belongs to another cluster, and proves nothing about this one.
+    decision.has_unknown_shards || !peers.forgotten.is_empty()
 }
 
 fn obstacle(name: &str, id: u64) -> Finding {
@@ -62,7 +65,8 @@ fn obstacle(name: &str, id: u64) -> Finding {
     );
     let hint = format!(
         "if other shards exist, list them too, so that the command can drop their unused ids; if the \
-         list is complete, add --forget {UNLISTED}; for another application, use --prefix without --join"
+         list is complete, as after a refresh of staging copies that have their own cluster, add \
+         --forget {UNLISTED}; for another application, use --prefix without --join"
     );
     Finding::new(what, hint).risking(Risk::RepeatedIds)
 }

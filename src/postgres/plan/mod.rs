@@ -5,7 +5,7 @@ mod coverage;
 mod early_grants;
 mod late_shards;
 pub(crate) mod other_changes;
-mod overlaps;
+pub(crate) mod overlaps;
 pub(crate) mod preview;
 mod stored_code;
 
@@ -23,6 +23,7 @@ use crate::postgres::decide::selection::Selection;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::plan::comparison::Comparison;
 use crate::postgres::plan::coverage::Gaps;
+use crate::postgres::plan::overlaps::{Overlaps, Table};
 use crate::postgres::plan::preview::{Action, Preview};
 use crate::postgres::read::constraints;
 use crate::postgres::shard::link::{self, Listener};
@@ -59,6 +60,8 @@ pub(crate) struct Plan<'a> {
     /// that no shard needs a link.
     pub(super) new_server: Option<link::ServerOptions>,
     pub(super) bands: Bands,
+    /// The tables that can get their first collision until the run has converted them.
+    pub(super) new_tables: Vec<Table<'a>>,
     pub(crate) preview: Preview,
 }
 
@@ -127,10 +130,11 @@ impl<'a> Plan<'a> {
         let missing_link = new_server.clone().err();
         obstacles.extend(missing_link.map(|problem| offer_native(problem, surveys, options)));
         Error::unless_empty(obstacles)?;
-        let overlaps = overlaps::warnings(shards, sequences, &options.wanted).await?;
-        preview.warnings.extend(overlaps);
+        let overlaps = Overlaps::find(shards, sequences, &options.wanted).await?;
+        preview.warnings.extend(overlaps.warnings);
         preview.other_changes = other_changes::list(shards, surveys, &comparison).await?;
         preview.problems = early_grants::problems(shards, sequences).await?;
+        preview.problems.extend(overlaps.problems);
         let mut linked = surveys.iter().flat_map(Survey::linked_keys);
         let converted = if is_native && linked.all(|(key, _)| selection.includes(key)) {
             ConvertedKeys::AllNative
@@ -148,6 +152,7 @@ impl<'a> Plan<'a> {
             comparison,
             new_server: new_server?,
             bands,
+            new_tables: overlaps.new_tables,
             preview,
         })
     }

@@ -1,37 +1,109 @@
-//! Reports each new key whose shards have stored the same ids. A conversion changes no row, so only
+//! Reports each local key whose shards have stored the same ids. A conversion changes no row, so only
 //! the operator can resolve that.
+//!
+//! Collisions from before the conversion are expected, and get a warning. A collision in a new key
+//! fails the command, but only after the conversion, which prevents further ones. The key is then
+//! converted, so the next run reads none of its rows.
+//!
+//! The rules are those of "Repeated ids" in docs/reference/shards.md.
 
 use std::collections::BTreeMap;
 
 use crate::postgres::decide::Wanted;
 use crate::postgres::decide::decision::PlannedSequence;
 use crate::postgres::decide::group::{Group, Part};
-use crate::postgres::decide::overlap::{self, Overlap, SAMPLED_IDS, Sample};
-use crate::postgres::error::{Error, Finding};
+use crate::postgres::decide::overlap::{self, KeyState, Overlap, Rows, Sample};
+use crate::postgres::error::{Error, Finding, Risk};
+use crate::postgres::read::samples;
 use crate::postgres::shard::{Shard, each};
-use crate::postgres::sql::identifier;
 use crate::postgres::state::database::ShardId;
 use crate::postgres::state::keys::Key;
 
-const HINT: &str = "the command changes no stored id; unless these rows are the same on all \
-    shards or never move, see docs/operate/shards.md#keys-that-already-collide";
+const RUNBOOK: &str = "docs/operate/shards.md#keys-that-already-collide";
+
+/// The findings about the stored ids before a run.
+#[derive(Debug, Default)]
+pub(super) struct Overlaps<'a> {
+    pub(super) warnings: Vec<Finding>,
+    pub(super) problems: Vec<Finding>,
+    /// The tables that have a new key, but no collision yet.
+    pub(super) new_tables: Vec<Table<'a>>,
+}
 
 /// The keys of one table, by their shards. Each schema of a shard can have that table.
-type Table<'a> = BTreeMap<ShardId, Vec<StoredKey<'a>>>;
+#[derive(Debug, Default)]
+pub(crate) struct Table<'a>(BTreeMap<ShardId, Vec<StoredKey<'a>>>);
 
-/// Returns a warning for each table with a new key whose stored ids overlap.
-pub(super) async fn warnings(
-    shards: &[Shard],
-    sequences: &[PlannedSequence<'_>],
-    wanted: &Wanted,
-) -> Result<Vec<Finding>, Error> {
-    let mut warnings = Vec::new();
-    for PlannedSequence { group, .. } in sequences {
-        for table in tables(group, wanted) {
-            warnings.extend(warning(shards, &table).await?);
+/// A key whose table stores ids of the sequence.
+#[derive(Debug, Clone, Copy)]
+struct StoredKey<'a> {
+    key: &'a Key,
+    state: KeyState,
+}
+
+/// The samples of one table on one shard.
+struct ShardSamples<'a> {
+    shard: &'a Shard,
+    samples: Vec<(StoredKey<'a>, Sample)>,
+}
+
+impl<'a> Overlaps<'a> {
+    /// Compares the shards for each table that has a local key.
+    pub(super) async fn find(
+        shards: &[Shard],
+        sequences: &[PlannedSequence<'a>],
+        wanted: &Wanted,
+    ) -> Result<Self, Error> {
+        let mut found = Self::default();
+        for table in sequences.iter().flat_map(|it| tables(&it.group, wanted)) {
+            let Some(local) = table.keys().find(|it| it.state != KeyState::Converted) else {
+                continue;
+            };
+            if table.keys().count() == 1 {
+                continue;
+            }
+            let sampled = table.sample(shards).await?;
+            found.warnings.extend(warning(local.key, &sampled));
+            let Some(key) = table.new_key() else {
+                continue;
+            };
+            match collision(key, sampled).await? {
+                Some(problem) => found.problems.push(problem),
+                None => found.new_tables.push(table),
+            }
         }
+        Ok(found)
     }
-    Ok(warnings)
+}
+
+impl<'a> Table<'a> {
+    /// Returns a problem if a new key has a collision now.
+    pub(crate) async fn find_collision(&self, shards: &[Shard]) -> Result<Option<Finding>, Error> {
+        let Some(key) = self.new_key() else {
+            return Ok(None);
+        };
+        collision(key, self.sample(shards).await?).await
+    }
+
+    fn keys(&self) -> impl Iterator<Item = StoredKey<'a>> {
+        self.0.values().flatten().copied()
+    }
+
+    fn new_key(&self) -> Option<&'a Key> {
+        Some(self.keys().find(|it| it.state == KeyState::New)?.key)
+    }
+
+    async fn sample<'b>(&'b self, shards: &'b [Shard]) -> Result<Vec<ShardSamples<'b>>, Error> {
+        each(shards, async |shard| {
+            let mut samples = Vec::new();
+            for stored in self.0.get(&shard.id).into_iter().flatten() {
+                let sample = samples::ids(shard, stored.key, stored.state).await?;
+                samples.push((*stored, sample));
+            }
+            Ok(ShardSamples { shard, samples })
+        })
+        .await
+    }
 }
 
 /// Returns the tables of a group. Different tables can share a sequence, as after a rename.
@@ -42,72 +114,81 @@ fn tables<'a>(group: &Group<'a>, wanted: &Wanted) -> Vec<Table<'a>> {
             let Key { table, column, .. } = stored.key;
             // With `--sequence`, each shard may have another name for the same table.
             let name = wanted.sequence.is_none().then_some((table, column));
-            let keys = tables.entry(name).or_default().entry(part.shard().id);
-            keys.or_default().push(stored);
+            let Table(keys) = tables.entry(name).or_default();
+            keys.entry(part.shard().id).or_default().push(stored);
         }
     }
     tables.into_values().collect()
 }
 
-async fn warning(shards: &[Shard], table: &Table<'_>) -> Result<Option<Finding>, Error> {
-    let keys = Vec::from_iter(table.values().flatten());
-    let Some(StoredKey { key, .. }) = keys.iter().find(|it| it.is_new) else {
-        return Ok(None);
-    };
-    if keys.len() == 1 {
-        return Ok(None);
-    }
-    let samples = each(shards, async |shard| {
-        let mut samples = Vec::new();
-        for key in table.get(&shard.id).into_iter().flatten() {
-            samples.extend(shard.read::<Sample>(&key.sample_query()).await?);
-        }
-        Ok(samples)
-    });
-    let samples: Vec<_> = samples.await?.into_iter().flatten().collect();
-    let finding = match overlap::find(&samples) {
-        None => return Ok(None),
-        Some(Overlap::Repeated(id)) => {
+fn all_samples<'a>(sampled: &'a [ShardSamples<'_>]) -> impl Iterator<Item = &'a Sample> {
+    let samples = sampled.iter().flat_map(|it| &it.samples);
+    samples.map(|(_, sample)| sample)
+}
+
+fn warning(key: &Key, sampled: &[ShardSamples<'_>]) -> Option<Finding> {
+    let hint = format!(
+        "the command changes no stored id; unless these rows are the same on all shards or never \
+         move, see {RUNBOOK}"
+    );
+    Some(match overlap::find(all_samples(sampled))? {
+        Overlap::Repeated(id) => {
             let what = format!("the stored ids of {key} overlap: the id {id} is repeated");
-            Finding::new(what, HINT).caused_by("repeated ids", key)
+            Finding::new(what, hint).caused_by("repeated ids", key)
         }
-        Some(Overlap::Possible(id)) => {
+        Overlap::Possible(id) => {
             let what = format!("the stored ids of {key} overlap from {id} on, and may be repeated");
-            Finding::new(what, HINT).caused_by("overlapping ids", key)
+            Finding::new(what, hint).caused_by("overlapping ids", key)
         }
-    };
-    Ok(Some(finding))
+    })
 }
 
-/// A key whose table stores ids of the sequence.
-struct StoredKey<'a> {
-    key: &'a Key,
-    /// Whether it counts locally.
-    is_new: bool,
-}
-
-impl StoredKey<'_> {
-    fn sample_query(&self) -> String {
-        let Self { key, is_new } = self;
-        let column = identifier(&key.column);
-        let ids = format!("{} WHERE {column} BETWEEN 0 AND {}", key.relation, i64::MAX);
-        format!(
-            "SELECT json_build_object('is_new', {is_new},
-                'lowest_ids', ARRAY(SELECT DISTINCT id::bigint FROM (
-                    SELECT {column} FROM {ids} ORDER BY 1 LIMIT {SAMPLED_IDS}) AS lowest (id) ORDER BY 1),
-                'highest_id', (SELECT max({column})::bigint FROM {ids}))"
-        )
+/// Compares the rows of the repeated ids, and returns a problem if they differ.
+async fn collision(
+    key: &Key,
+    mut sampled: Vec<ShardSamples<'_>>,
+) -> Result<Option<Finding>, Error> {
+    // A late shard has its first conversion in this run.
+    for ShardSamples { samples, .. } in &mut sampled {
+        samples.retain(|(stored, _)| stored.state != KeyState::Unconverted);
     }
+    let repeated = overlap::repeated_ids(all_samples(&sampled));
+    let rows = each(sampled, async |ShardSamples { shard, samples }| {
+        let mut rows = Vec::new();
+        for (StoredKey { key, state }, sample) in samples {
+            let mut ids = sample.lowest_ids;
+            ids.retain(|id| repeated.contains(id));
+            let hashes = samples::hashes(shard, key, &ids).await?;
+            rows.push(Rows { state, hashes });
+        }
+        Ok(rows)
+    });
+    let rows = Vec::from_iter(rows.await?.into_iter().flatten());
+    Ok(overlap::first_collision(&rows).map(|id| problem(key, id)))
+}
+
+/// The finding has no cause, so that the text names an id of each table.
+fn problem(key: &Key, id: u64) -> Finding {
+    let what = format!("{key} has counted locally, and different rows now have the id {id}");
+    let hint = format!(
+        "the conversion prevents further repeats, but changes no stored id; see {RUNBOOK}; a lookup \
+         table with the same entries on all shards needs no repair, but mark it as local before its \
+         conversion, as in COMMENT ON TABLE {} IS 'highwater: local';",
+        key.relation
+    );
+    Finding::new(what, hint).risking(Risk::RepeatedIds)
 }
 
 /// Returns the keys of a part, such that no row belongs to two of them.
 fn stored_keys<'a>(part: &Part<'a>) -> Vec<StoredKey<'a>> {
     let local = part.locals.iter().flat_map(|local| {
-        let is_new = local.range.is_none();
-        local.keys.iter().map(move |&key| StoredKey { key, is_new })
+        local.keys.iter().map(move |&key| {
+            let state = KeyState::of_local(part, local, key);
+            StoredKey { key, state }
+        })
     });
-    let is_new = part.uses_stand_in();
-    let converted = part.converted.iter().map(|&key| StoredKey { key, is_new });
+    let state = KeyState::of_shared(part);
+    let converted = part.converted.iter().map(|&key| StoredKey { key, state });
     let mut keys: Vec<_> = local.chain(converted).collect();
     // A foreign table shows the rows of another database.
     keys.retain(|it| !it.key.is_free_sequence() && !it.key.is_foreign);

@@ -6,6 +6,7 @@ pub(crate) mod constraints;
 mod currval;
 pub(crate) mod installation;
 pub(crate) mod positions;
+pub(crate) mod samples;
 pub(crate) mod sequences;
 
 use std::collections::BTreeSet;

@@ -92,8 +92,8 @@ pub(super) fn explain_denial(error: Error) -> Error {
     if !error.has_state(&[SqlState::INSUFFICIENT_PRIVILEGE]) {
         return error;
     }
-    let hint = "connect as a role that can read all rows and sequences, such as a member of \
-        pg_read_all_data; with row security, it needs BYPASSRLS";
+    let hint = "connect as a role that can read all rows and sequences; with row security, it needs \
+        BYPASSRLS; see docs/operate/shards.md#protect-the-token";
     Finding::new(error.to_string(), hint).into()
 }
 

@@ -52,6 +52,7 @@ const SETUP: &str = "SELECT json_build_object(
     'server_id', (SELECT system_identifier::text FROM pg_control_system()),
     'database', current_database(),
     'database_oid', (SELECT oid::bigint FROM pg_database WHERE datname = current_database()),
+    'schema_oid', to_regnamespace('highwater')::oid::bigint,
     'has_dblink', EXISTS (SELECT FROM pg_extension WHERE extname = 'dblink'),
     'has_routines', 'is_shard' = ANY (routines),
     'has_next_id', 'next_id' = ANY (routines),

@@ -49,6 +49,8 @@ pub(crate) struct Setup {
     pub(crate) server_id: String,
     pub(crate) database: String,
     pub(crate) database_oid: u32,
+    /// The number of the schema `highwater`, if it exists.
+    pub(crate) schema_oid: Option<u32>,
     pub(crate) has_dblink: bool,
     /// Whether `convert` has run in this database or in its original.
     pub(crate) has_routines: bool,

@@ -231,6 +231,27 @@ impl Survey {
         (self.native_keys()).any(|(key, (_, range))| range.may_belong_to(&self.shard.setup, key))
     }
 
+    /// Returns whether this is a detached copy, which keeps the records of its original, but none of
+    /// its ids.
+    pub(crate) fn is_detached(&self) -> bool {
+        self.shard.setup.has_stand_in && !self.has_own_range()
+    }
+
+    /// Returns whether the records are those of another database, as after the restore of a dump.
+    pub(crate) fn is_copy(&self) -> bool {
+        let Some(record) = &self.records.shard else {
+            return false;
+        };
+        // A native shard that has no range at present is known only by its location.
+        !self.is_original && record.location != Some(self.shard.setup.location())
+    }
+
+    /// Returns whether `convert` has recorded this cluster for a sequence.
+    pub(crate) fn records_cluster(&self, cluster: &str) -> bool {
+        let mut records = self.records.sequences.values();
+        records.any(|record| record.cluster.as_deref() == Some(cluster))
+    }
+
     /// Returns the qualified names of the local sequences that can have a range.
     pub(crate) fn sequence_relations(&self) -> BTreeSet<&String> {
         let sequences = self

@@ -17,8 +17,9 @@ NUMBERS = itertools.count(1)
 
 
 def hinted_option(text, option):
-    """Returns the arguments that a shell makes of the first such option in a message."""
-    words = re.search(rf"{option} (\$'[^']*'|(?:'[^']*'|\\'|[^\s';,])+)", text)[0]
+    """Returns the arguments that a shell makes of the first such option in a message, and of its direct repeats."""
+    one = rf"{option} (?:\$'[^']*'|(?:'[^']*'|\\'|[^\s';,])+)"
+    words = re.search(f"{one}(?: {one})*", text)[0]
     printed = subprocess.run(["bash", "-c", rf"printf '%s\0' {words}"], capture_output=True, text=True, check=True)
     return printed.stdout.split("\0")[:-1]
 

@@ -86,6 +86,8 @@ postgres_tests! {
     convert_leaves_no_key_counting_locally: "test_coverage",
     late_shard_needs_the_shards_that_may_hold_its_ids: "test_late_shards",
     convert_fails_once_if_workers_have_leased_stored_ids: "test_early_grants",
+    convert_only_warns_about_expected_or_equal_rows: "test_collisions.HarmlessRuns",
+    convert_fails_once_if_a_new_key_has_a_collision: "test_collisions.NewKeys",
     convert_reports_each_change_to_a_converted_shard: "test_other_changes",
     check_finds_stored_ids_in_many_schemas: "test_many_schemas.StoredIds",
     convert_of_many_schemas_finishes_after_a_kill: "test_many_schemas.Interruptions",
@@ -125,6 +127,7 @@ postgres_tests! {
     #[ignore = "follows a page: run scripts/test-release"]
     recipes_of_the_shard_pages_work: "test_shard_guide.Recipes",
     native_recipes_of_the_shard_pages_work: "test_shard_guide.NativeRecipes",
+    token_stays_out_of_dumps_and_the_role_of_check: "test_shard_guide.Token",
     #[ignore = "extends the unit tests of connections: run scripts/test-release"]
     commands_connect_as_psql_does: "test_connections",
     #[ignore = "tests an application: run scripts/test-release"]

@@ -1,6 +1,7 @@
 """Tests that `convert` succeeds only if it leaves no key counting locally, and that its hints work in a shell."""
 
 from conversion import CHECK_FAILED, CONFLICT, hinted_option
+from native import Native
 from test_check import Reports
 
 NEW_TABLE = "CREATE TABLE photos_new (id bigserial PRIMARY KEY)"
@@ -113,7 +114,7 @@ class UnlistedShards(Shards):
 
             for listed in shards[:1], shards[:2]:
                 output = self.cluster.convert(*listed, code=CONFLICT)
-                self.assertRegex(output, f"{shards[2].name} was converted.*_new.id would keep counting locally.*\n.*list it")
+                self.assertRegex(output, f"{shards[2].name} .*_new.id would keep counting locally.*\n.*otherwise list")
             self.assertNotIn(f"{self.table}_new", self.cluster.cli("sequence", "list"))
 
             self.convert(*shards)
@@ -135,6 +136,60 @@ class UnlistedShards(Shards):
         self.assertIn("otherwise list it", self.check(first, code=CHECK_FAILED))
 
         self.assertIn("_new.id counts locally", self.check(first, second, code=CHECK_FAILED))
+
+    def test_hint_of_check_forgets_all_missing_shards(self):
+        kept, *gone = self.converted("SELECT", "--native", count=4)
+
+        output = self.check(kept, code=CHECK_FAILED)
+        self.convert(kept, *hinted_option(output, "--forget"))
+
+        self.check(kept)
+        for shard in gone:
+            self.assertRegex(output, rf"problem: .*/{shard.name}\b")
+
+
+class Copies(Shards, Native):
+    def copied(self, setting):
+        shards = self.converted("SELECT", setting)
+        return shards, [self.copy(shard) for shard in shards]
+
+    def test_copies_pass_with_an_original_with_a_renewal_or_with_a_complete_list(self):
+        cases = {
+            "one original": lambda shards, copies: [shards[0], copies[0]],
+            "all originals": lambda shards, copies: [*shards, *copies],
+            "replaced shard": lambda shards, copies: [copies[0], shards[1], "--forget", shards[0]],
+            "renewal": lambda _, copies: [copies[0], "--renew"],
+            "declared list": lambda _, copies: [*copies, "--forget", "unlisted"],
+        }
+        for setting in "--native", "--reserve=15m":
+            for name, arguments in cases.items():
+                with self.subTest(name, setting=setting):
+                    shards, copies = self.copied(setting)
+
+                    self.convert(*arguments(shards, copies))
+
+                    self.assert_shared(copies[0].insert(), *(shard.insert() for shard in shards))
+
+    def test_native_shard_without_a_range_is_not_a_copy(self):
+        first, _ = self.converted("DROP TABLE photos", "--native")
+
+        self.assertIn("is not listed", str(self.convert(first)["warnings"]))
+
+    def test_only_copies_take_no_id_until_the_hinted_options_forget_the_shards(self):
+        for setting in "--native", "--reserve=15m":
+            with self.subTest(setting):
+                shards, copies = self.copied(setting)
+                mark = self.cluster.mark(self.sequence)
+
+                for listed in copies[:1], copies:
+                    (obstacle,) = self.obstacles(*listed)
+                    self.assertIn("each listed database is a copy", obstacle["what"])
+                    self.assertIn("#staging-copies", obstacle["hint"])
+                self.assertEqual(self.cluster.mark(self.sequence), mark)
+
+                self.convert(*copies, *hinted_option(obstacle["hint"], "--forget"))
+                self.check(*copies)
+                self.assert_shared(*(shard.insert() for shard in shards + copies))
 
 
 class LocalSequences(Shards):

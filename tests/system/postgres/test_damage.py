@@ -402,7 +402,7 @@ class HarmlessEvents(Shards):
             run(programs() / "pg_restore", "--exit-on-error", "--dbname", str(shard), dump)
 
         self.assert_inserts_get_distinct_ids()
-        self.assertEqual(self.check(*self.shards, code=CHECK_FAILED).count("is not listed"), 1)
+        self.assertEqual(self.check(*self.shards, code=CHECK_FAILED).count("are not listed"), 1)
         self.convert(*self.shards, *forget)
         self.assert_healthy()
 

@@ -1,7 +1,9 @@
 """Tests a shard that is converted after the others. See "Listed shards" in docs/reference/shards.md."""
 
 from conversion import MARGIN, Database, hinted_option
+from pages import section, span
 from postgres import programs
+from shard_pages import GUIDE
 from shards import ListeningCluster
 from test_check import Reports
 from tools import run
@@ -18,8 +20,7 @@ def counted_to(last_id, first_id=MARGIN):
 class Refusals(Reports):
     def assert_refused(self, *arguments):
         """Returns the option with which the hint declares the list complete."""
-        (obstacle,) = self.obstacles(*arguments)
-        self.assertIn(REFUSAL, obstacle["what"])
+        obstacle = next(each for each in self.obstacles(*arguments) if REFUSAL in each["what"])
         return hinted_option(obstacle["hint"], "--forget")
 
 
@@ -139,8 +140,9 @@ class DetachedShards(Refusals):
         run(programs() / "pg_restore", "-d", copy.address(), file)
         self.cluster.postgres("detach", copy, "--yes")
 
-    def test_copies_join_the_staging_cluster_after_each_refresh(self):
-        for count, *options in [(2,), (1, "--forget", "unlisted")]:
+    def test_copies_join_the_staging_cluster_after_each_refresh_with_the_option_in_the_guide(self):
+        options = span(section(GUIDE, "Tests and staging"), "--forget").split()
+        for count in 2, 1:
             with self.subTest(copies=count):
                 staging = ListeningCluster(self, size=1)
                 copies = [Database(self, "SELECT") for _ in range(count)]
@@ -153,21 +155,41 @@ class DetachedShards(Refusals):
 
                     self.assert_shared(*(copy.insert() for copy in copies), above=max(stored))
 
-    def test_copies_are_refused_without_the_shards_that_their_new_cluster_already_has(self):
+    def move_to_cluster_with(self, rows, start=None):
+        """Returns detached dumps of the shards, and the only shard of another cluster, which the test then uses."""
         copies = [Database(self, "SELECT") for _ in self.shards]
         for copy, shard in zip(copies, self.shards):
             shard.run("INSERT INTO photos SELECT FROM generate_series(1, 100)")
             self.refresh(copy, shard)
         self.cluster = ListeningCluster(self, size=1)
-        existing = self.shard(counted_to(50, first_id=1))
+        if start:
+            self.cluster.cli("sequence", "create", self.sequence, "--start", start)
+        existing = self.shard(rows)
         self.convert(existing)
+        return copies, existing
 
-        obstacle, *_ = self.obstacles(*copies)
+    def test_copies_are_refused_without_the_shards_that_their_new_cluster_already_has(self):
+        old_addresses = [f"--forget={shard}" for shard in self.shards]
+        # Without rows, the sequences of both clusters have the same start.
+        for rows, start in ("", None), (counted_to(50, first_id=1), None), ("", MARGIN + 1):
+            with self.subTest(rows, start=start):
+                copies, existing = self.move_to_cluster_with(rows, start)
 
-        self.assertIn(REFUSAL, obstacle["what"])
-        self.convert(existing, *copies, *hinted_option(obstacle["hint"], "--forget"))
+                self.assert_refused(*copies)
+                self.assert_refused(*copies, *old_addresses)
+
+                self.convert(existing, *copies, *old_addresses)
+                stored = max(copy.value("SELECT max(id) FROM photos") for copy in copies)
+                self.assert_shared(*(shard.insert() for shard in [existing, *copies]), above=stored)
+
+    def test_copies_replace_earlier_ones_with_the_hinted_option(self):
+        copies, _ = self.move_to_cluster_with("")
+
+        self.convert(*copies, *self.assert_refused(*copies))
+
+        self.check(*copies)
         stored = max(copy.value("SELECT max(id) FROM photos") for copy in copies)
-        self.assert_shared(*(shard.insert() for shard in [existing, *copies]), above=stored)
+        self.assert_shared(*(copy.insert() for copy in copies), above=stored)
 
     def test_copies_are_refused_by_the_cluster_of_their_originals(self):
         copies = [Database(self, "SELECT") for _ in self.shards]

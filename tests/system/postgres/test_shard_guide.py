@@ -386,7 +386,8 @@ class NativeRecipes(Pages):
             for copy, shard in zip(copies, SHARDS):
                 self.shell(f"createdb {copy} && pg_dump {shard} | psql -Xq {copy}")
             self.assertIn("#staging-copies", self.shell(check, code=10).screen)
-            self.assertIn("#staging-copies", self.shell(f"{convert} --prefix staging.", code=4).screen)
+            for options in "", "--prefix staging.":
+                self.assertIn("#staging-copies", self.shell(f"{convert} {options}", code=4).screen)
 
             ((step, _),) = commands(block(GUIDE, "Staging copies", "console"))
             self.shell(f"date() {{ echo {refresh}; }}; {step}")
@@ -452,6 +453,65 @@ class NativeRecipes(Pages):
 
         self.shell("highwater postgres convert shard1 shard2 restored --yes")
         self.assert_shared(self.sql(INSERT, [*SHARDS, "restored"]))
+
+
+class Token(Pages):
+    def setUp(self):
+        super().setUp()
+        self.sql("CREATE TABLE photos (id bigserial PRIMARY KEY)")
+
+    def convert(self):
+        """Converts the shards, and returns their token."""
+        self.shell(FIRST_CONVERT)
+        query = "SELECT option_value FROM pg_user_mappings, pg_options_to_table(umoptions) WHERE option_name = 'password'"
+        return self.sql(query, user="postgres")[0]
+
+    def create_checker(self):
+        self.server.run(span(RUNBOOKS, "CREATE ROLE checker"))
+        self.addCleanup(self.server.run, "DROP ROLE checker")
+        self.addCleanup(self.sql, "DROP OWNED BY checker", user="postgres")
+
+    def test_documented_dump_lacks_the_token_and_becomes_a_shard(self):
+        token = self.convert()
+        ids = self.sql(INSERT)
+        ((dump, _),) = commands(block(RUNBOOKS, "Protect the token", "console"))
+        self.assertIn(token, self.shell("pg_dump --schema-only shard1 | grep password").output)
+
+        for options in "--schema-only", "":
+            self.shell(f"{dump} {options}")
+            self.assertNotIn(token, (self.home / "shard1.sql").read_text())
+
+        self.addCleanup(self.server.run, "DROP DATABASE restored")
+        self.shell("createdb restored && psql -Xq -v ON_ERROR_STOP=1 -f shard1.sql restored")
+        self.assertEqual(self.sql("TABLE photos", ["restored"]), ids[:1])
+        self.shell(f"{CONVERT} restored && {CHECK} restored")
+        self.assert_shared(ids + self.sql(INSERT, [*SHARDS, "restored"]))
+
+    def test_documented_role_checks_present_and_later_tables_but_cannot_read_the_token(self):
+        token = self.convert()
+        self.create_checker()
+        check = f"PGUSER=checker; {CHECK}"
+        self.assertIn("#protect-the-token", self.shell(check, code=10).screen)
+
+        self.sql(block(RUNBOOKS, "Protect the token"), user="postgres")
+
+        self.assertNotIn("warning", self.shell(check).screen)
+        self.sql("CREATE TABLE albums (id serial PRIMARY KEY)")
+        self.assertIn("albums.id counts locally", self.shell(check, code=10).screen)
+        self.shell(CONVERT)
+        self.assertNotIn("warning", self.shell(check).screen)
+        options = "SELECT umoptions::text FROM pg_user_mapping"
+        self.assertIn(token, self.shell(f"psql -X shard1 -c 'SET ROLE pg_read_all_data' -c '{options}'").output)
+        self.assertRaises(errors.InsufficientPrivilege, self.sql, options, user="checker")
+        self.assertEqual(self.sql(f"{options}s", user="checker"), [None, None])
+
+    def test_documented_role_checks_native_shards_without_the_first_statement(self):
+        self.shell(f"{CONVERT} --native")
+        self.create_checker()
+
+        self.sql(block(RUNBOOKS, "Protect the token").split("\n", 1)[1], user="postgres")
+
+        self.assertNotIn("warning", self.shell(f"PGUSER=checker; {CHECK}").screen)
 
 
 class Django(Pages):

@@ -16,7 +16,7 @@ Examples:
 The check changes nothing, so run it after each deployment. It exits with code
 10 if the shards or the cluster differ from the state that `convert` leaves, a
 shard is not listed, or a sequence is neither converted nor marked as local. It
-needs a token with the read scope, and a role that can read all data.";
+needs a token with the read scope, and a role that can read the keys' tables.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]

@@ -308,7 +308,7 @@ async fn apply(
     };
     let result = apply::run(plan, client, options, report).await;
     if result.is_err() {
-        // The run may have raised the marks, so that the next run cannot find these problems.
+        // The next run cannot find these problems if this run has raised marks or converted keys.
         findings::note("problem", &plan.preview.problems, output);
         show(&state.borrow());
     }
