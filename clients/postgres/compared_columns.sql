@@ -15,7 +15,9 @@ WITH RECURSIVE types (name, type_id) AS (
     WHERE inner_id <> 0
 ), seeded (is_seeded) AS (
     SELECT EXISTS (SELECT FROM pg_constraint JOIN pg_attrdef ON adrelid = conrelid AND conkey = ARRAY[adnum]
-        WHERE confrelid = $1::regclass AND pg_get_expr(adbin, 0) ~ $re$^'?[0-9]+('::[a-z]+)?$$re$)
+        WHERE confrelid = $1::regclass
+            -- CASE keeps the planner from decompiling, and thus locking, the defaults of unrelated tables.
+            AND CASE WHEN adrelid = conrelid THEN pg_get_expr(adbin, adrelid) END ~ $re$^'?[0-9]+('::[a-z]+)?$$re$)
 )
 SELECT to_json(name) FROM types JOIN pg_type t ON t.oid = type_id, seeded
 GROUP BY name HAVING NOT bool_or(typcategory = 'D' OR is_seeded AND type_id = 'uuid'::regtype) ORDER BY name
