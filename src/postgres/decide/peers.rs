@@ -33,6 +33,8 @@ pub(crate) struct Peers {
     pub(crate) is_confirmed: bool,
     /// The addresses to forget that no record has.
     unknown: Vec<String>,
+    /// Whether every listed database is a detached copy.
+    are_detached: bool,
 }
 
 impl Peers {
@@ -84,6 +86,7 @@ impl Peers {
             forgotten,
             is_confirmed: wanted.forgets_unlisted || corrects_record,
             unknown,
+            are_detached: surveys.iter().all(Survey::is_detached),
             ids,
             listed,
             unlisted,
@@ -119,7 +122,13 @@ impl Peers {
         let addresses = BTreeSet::from_iter(self.unlisted.values().map(String::as_str));
         let addresses = Vec::from_iter(addresses);
         let forget = forget_hint(&addresses);
-        let staging = format!("if the listed databases are staging copies, see {STAGING}");
+        let staging = if self.are_detached {
+            "if the listed databases are staging copies and --url is staging's own cluster, add \
+             --forget unlisted"
+                .to_owned()
+        } else {
+            format!("if the listed databases are staging copies, see {STAGING}")
+        };
         match addresses.as_slice() {
             [] => None,
             [only] => Some(Finding::new(

@@ -155,8 +155,10 @@ class NewKeys(Collisions):
 
         output = self.cluster.convert(*self.migrated("--native", migration), code=CONFLICT)
 
-        named = re.findall(r"problem: \w+_(\d)\.id .* the id 1\n  hint: .*#keys-that-already-collide", output)
-        self.assertEqual(named, list("012345"))
+        # The log of an interrupted run must have them too, because the next run cannot find them.
+        for part in output.split("[1/6]"):
+            named = re.findall(r"problem: \w+_(\d)\.id .* the id 1\n  hint: .*#keys-that-already-collide", part)
+            self.assertEqual(named, list("012345"))
 
     def test_collision_after_the_preview_fails_too(self):
         first, second = self.migrated("--native", TABLE)

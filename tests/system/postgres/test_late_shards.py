@@ -155,6 +155,19 @@ class DetachedShards(Refusals):
 
                     self.assert_shared(*(copy.insert() for copy in copies), above=max(stored))
 
+    def test_hint_of_the_first_refresh_has_the_option_in_the_guide(self):
+        copies = [Database(self, "SELECT") for _ in self.shards]
+        for copy, shard in zip(copies, self.shards):
+            self.refresh(copy, shard)
+        self.cluster = ListeningCluster(self, size=1)
+
+        (obstacle,) = self.obstacles(*copies)
+        options = hinted_option(obstacle["hint"], "--forget")
+
+        self.assertEqual(options, span(section(GUIDE, "Tests and staging"), "--forget").split())
+        self.convert(*copies, *options)
+        self.check(*copies)
+
     def move_to_cluster_with(self, rows, start=None):
         """Returns detached dumps of the shards, and the only shard of another cluster, which the test then uses."""
         copies = [Database(self, "SELECT") for _ in self.shards]

@@ -306,9 +306,11 @@ async fn apply(
         }
         Progress::Warning(warning) => findings::print("warning", slice::from_ref(warning), output),
     };
+    // The next run cannot find these problems once this run has raised marks or converted keys, so
+    // they must be in the log even if this run is killed or fails.
+    findings::print("problem", &plan.preview.problems, output);
     let result = apply::run(plan, client, options, report).await;
     if result.is_err() {
-        // The next run cannot find these problems if this run has raised marks or converted keys.
         findings::note("problem", &plan.preview.problems, output);
         show(&state.borrow());
     }
