@@ -8,7 +8,6 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 use crate::support::cluster::{WAIT_TIMEOUT, create_sequence, rounds, three_nodes};
-use crate::support::node::run_to_exit;
 use crate::support::python::{CLIENT, python};
 use crate::support::settings;
 
@@ -24,7 +23,8 @@ async fn assert_unit_tests_pass(pattern: &str) {
     let arguments = ["-m", "unittest", "discover", "--pattern", pattern];
     let mut tests = python(Path::new(CLIENT), "", &arguments);
     tests.env("HIGHWATER_TEST_URL", cluster.urls().join(","));
-    let output = run_to_exit(tests).await;
+    // Some files need 30 seconds of CPU time, so only nextest limits their time.
+    let output = tests.output().await.unwrap();
 
     let report = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{report}");
