@@ -103,7 +103,7 @@ class Runbooks:
                 self.shell(f"ssh root@{old} {shlex.quote(command.replace('data/4', '/var/lib/highwater'))}")
 
     def start_on_another_machine(self, old: str, new: str, running: str) -> None:
-        """Stands in for `highwater serve` with new addresses, which a standard host takes from its cluster file."""
+        """Replaces `highwater serve` with new addresses, which a standard host takes from its cluster file."""
         file = PRODUCTION / "cluster.toml"
         file.write_text(file.read_text().replace(f'"{old}:', f'"{new}:'))
         self.rebuild_archives(running, [old])

@@ -1,4 +1,4 @@
-"""Stands in for systemd on one machine: starts, restarts and stops the node as highwater.service specifies."""
+"""Emulates systemd on one machine: starts, restarts and stops the node as highwater.service specifies."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ from tracing import trace
 
 HOME = SCRATCH / "home"
 PRODUCTION = HOME / "production"
-# Stands in for a clone of the repository in which the package is already built.
+# Replaces a clone of the repository in which the package is already built.
 CLONE = HOME / "highwater"
 
 

@@ -7,7 +7,6 @@ use tokio::time::timeout;
 
 use crate::attempt::response::read_body;
 use crate::client::Client;
-use crate::net::send_error::SendError;
 use crate::types::error::{Setback, SetbackReason};
 use crate::types::node_url::NodeUrl;
 
@@ -50,10 +49,7 @@ impl Client {
         })?;
         let request = connections.request(Method::GET, node.join("/readyz"));
         let sent = self.transport.send(request, &connections, &mut None).await;
-        let mut response = sent.map_err(|error| match error {
-            SendError::NotConnected { cause } => SetbackReason::NotConnected { cause },
-            SendError::Lost { cause } => SetbackReason::Lost { cause },
-        })?;
+        let mut response = sent?;
         let body = read_body(&mut response).await?;
         // A node gives its reason as text, whereas a proxy's own error is a page.
         let content_type = response.headers().get(CONTENT_TYPE);

@@ -280,8 +280,8 @@ fn classify_problem(
 fn classify_send_error(error: SendError) -> AttemptOutcome {
     match error {
         SendError::NotConnected { cause } => AttemptOutcome::not_connected(cause),
-        SendError::Lost { cause } => AttemptOutcome::Unknown {
-            reason: SetbackReason::Lost { cause },
+        SendError::Lost { .. } => AttemptOutcome::Unknown {
+            reason: error.into(),
             retry_after: None,
         },
     }

@@ -6,6 +6,8 @@ use highwater_common::connection::ConnectionFailure;
 use highwater_common::trust;
 use hyper_util::client::legacy::Error as PoolError;
 
+use crate::types::error::SetbackReason;
+
 /// The reason that a request got no response.
 #[derive(Debug)]
 pub enum SendError {
@@ -26,6 +28,15 @@ impl From<reqwest::Error> for SendError {
         // reqwest only builds requests, so nothing was sent.
         let cause = root_cause(&error);
         Self::NotConnected { cause }
+    }
+}
+
+impl From<SendError> for SetbackReason {
+    fn from(error: SendError) -> Self {
+        match error {
+            SendError::NotConnected { cause } => Self::NotConnected { cause },
+            SendError::Lost { cause } => Self::Lost { cause },
+        }
     }
 }
 
