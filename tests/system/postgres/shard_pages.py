@@ -3,7 +3,6 @@
 from pages import block
 from tools import ROOT
 
-GUARANTEES = (ROOT / "docs/guide/guarantees.md").read_text()
 GUIDE = (ROOT / "docs/guide/shards.md").read_text()
 REFERENCE = (ROOT / "docs/reference/shards.md").read_text()
 RUNBOOKS = (ROOT / "docs/operate/shards.md").read_text()

@@ -13,7 +13,7 @@ from orm_support import class_scope
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import block, commands, output_pattern, section, span
-from shard_pages import BUFFERED_RENUMBERING, GUARANTEES, GUIDE, LOCAL_SEQUENCE, REFERENCE, RUNBOOKS
+from shard_pages import BUFFERED_RENUMBERING, GUIDE, LOCAL_SEQUENCE, REFERENCE, RUNBOOKS
 from shards import INSERT
 
 Printed = namedtuple("Printed", "output screen")
@@ -424,7 +424,7 @@ class NativeRecipes(Pages):
         lost = self.sql(INSERT)
         self.shell("psql -Xq shard2 -v ON_ERROR_STOP=1 -c 'TRUNCATE photos' -f earlier.sql")
         self.shell(CHECK)
-        (precaution,) = (row for row in section(GUARANTEES, "Precautions").splitlines() if "earlier state" in row)
+        (precaution,) = (row for row in section(RUNBOOKS, "Precautions").splitlines() if "earlier state" in row)
 
         self.shell(f"{span(precaution, 'highwater postgres convert')} shard2 --yes")
 
