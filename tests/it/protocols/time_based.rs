@@ -102,8 +102,10 @@ async fn counter_has_no_time_fields_and_no_time() {
 }
 
 #[tokio::test]
-async fn invalid_layout_or_dry_run_creates_nothing_and_keeps_the_feature_level() {
+async fn invalid_layout_or_dry_run_creates_nothing() {
     let server = Server::start_upgraded().await;
+    server.cli("sequence create s --time js --dry-run").await;
+    assert_eq!(get(&server, "cluster").await["feature_level"], 1);
 
     for (body, detail) in [
         (json!({"time": "sonyflake"}), "invalid time layout"),
@@ -139,9 +141,7 @@ async fn invalid_layout_or_dry_run_creates_nothing_and_keeps_the_feature_level()
             response.text
         );
     }
-    server.cli("sequence create s --time js --dry-run").await;
     assert_eq!(get(&server, "sequences").await["sequences"], json!([]));
-    assert_eq!(get(&server, "cluster").await["feature_level"], 1);
 }
 
 #[tokio::test]

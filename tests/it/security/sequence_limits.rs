@@ -8,9 +8,6 @@ use crate::support::cli::highwater;
 use crate::support::cluster::{HttpResponse, send};
 use crate::support::node::{Node, serve_args, wait_until_ready, with_args};
 
-/// The table size at which auto-create raises the feature level.
-const LARGE: u32 = 100_000;
-
 /// One node with auto-create and the tokens `admin`, `a` and `b`.
 struct Server {
     directory: tempfile::TempDir,
@@ -120,44 +117,26 @@ async fn token_at_its_limit_creates_nothing_until_an_admin_raises_the_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn auto_create_and_rejected_limits_keep_a_small_cluster_at_level_2() {
+async fn token_creates_no_name_at_a_level_that_would_not_count_it() {
     let mut server = Server::new(&["--feature-level-max", "2"]).await;
+    assert_eq!(server.lease("admin", 0..2).await.status, 201);
+    assert_eq!(server.lease("a", 0..2).await.status, 201);
+
+    let rejected = server.lease("a", 1..3).await;
+
+    assert_eq!(rejected.field("code"), "upgrade_unfinished");
     server.restart(&[]).await;
-
-    assert_eq!(server.lease("a", 0..250).await.status, 201);
-    let path = "/v1/tokens/typo/sequence-limit";
-    let typo = server.request("admin", "PUT", path, r#"{"limit":1}"#).await;
-
-    assert_eq!(typo.field("code"), "unknown_token");
-    assert_eq!(server.level().await, 2);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "tests load: run scripts/test-release"]
-async fn large_growing_table_starts_counting_unless_the_feature_level_is_capped() {
-    let mut server = Server::new(&["--feature-level-max", "2"]).await;
-    for first in (0..=LARGE).step_by(250) {
-        assert_eq!(server.lease("a", first..first + 250).await.status, 201);
-    }
+    assert_eq!(server.lease("a", 0..2).await.status, 201);
     assert_eq!(server.level().await, 2);
 
-    server.restart(&[]).await;
-    for first in (3 * LARGE..3 * LARGE + 10_000).step_by(250) {
-        assert_eq!(server.lease("a", first..first + 250).await.status, 201);
-    }
-    assert_eq!(
-        server.level().await,
-        2,
-        "only further growth raises the level"
-    );
-    assert_eq!(
-        server.lease("a", 2 * LARGE..2 * LARGE + 7).await.status,
-        201
-    );
+    assert_eq!(server.lease("a", 0..9).await.status, 201);
 
     assert_eq!(server.level().await, 3);
     assert_eq!(
         server.admin(&["token", "sequence-limit", "a"]),
         "a has created 7 of at most 100000 sequences\n"
     );
+    let path = "/v1/tokens/typo/sequence-limit";
+    let typo = server.request("admin", "PUT", path, r#"{"limit":1}"#).await;
+    assert_eq!(typo.field("code"), "unknown_token");
 }

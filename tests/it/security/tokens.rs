@@ -416,16 +416,13 @@ async fn member_at_level_3_blocks_backup_tokens_and_widening() {
 }
 
 #[tokio::test]
-async fn rejected_backup_token_does_not_raise_the_level() {
+async fn backup_token_raises_the_level() {
     let guarded = AuthCluster::start_upgraded("4").await;
     guarded.create_token("b", &["read"], None).await;
-    let body = json!({"hash": hash(&TokenSecret::generate()), "scopes": ["backup"]}).to_string();
-
-    let rejected = guarded.admin_request(0, "PUT", "/v1/tokens/b", &body).await;
-
-    assert_eq!(rejected.field("code"), "token_exists");
     assert_eq!(guarded.level().await, 2);
+
     guarded.create_token("other", &["backup"], None).await;
+
     assert_eq!(guarded.level().await, 4);
 }
 

@@ -14,7 +14,6 @@ use highwater_common::sequence::{Range, RangeCount, SequenceName, Settings};
 use highwater_common::wire::ProblemOutcome;
 use tokio::time::Instant;
 
-use super::name_gate::uncounted_names;
 use super::{Caller, RequestContext, Service, ServiceError};
 use crate::batcher::{Committed, SubmitError};
 use crate::consensus::CachedReply;
@@ -173,11 +172,7 @@ impl Service {
     /// Returns the request's claims. If a dry run of its best case changes nothing, returns that
     /// rejection or replay instead.
     fn plan_by_dry_run(&self, table: &Table, best_case: &Command, parts: &GrantParts) -> Plan {
-        let room = match uncounted_names(table, best_case) {
-            0 => Ok(()),
-            names => table.check_unreserved(names),
-        };
-        let outcome = room.map_or_else(Outcome::Refused, |()| self.dry_run(table, best_case));
+        let outcome = self.dry_run(table, best_case);
         if !outcome.is_unchanged() {
             return Plan::Take(claims(table, parts));
         }

@@ -45,7 +45,6 @@ mod idempotency;
 mod import;
 mod key_shares;
 mod lease;
-mod name_gate;
 mod no_op;
 mod positions;
 mod purge;
@@ -83,7 +82,6 @@ pub(crate) use crate::consensus::{MemberChange, Stall};
 
 use self::headroom::HeadroomMonitor;
 use self::key_shares::KeyShares;
-use self::name_gate::NameGate;
 use self::quota::Quotas;
 use self::ranking::Rankings;
 use crate::batcher;
@@ -169,8 +167,6 @@ pub(crate) struct Service {
     grant_log: GrantLog,
     /// The missing sequences that a lease creates.
     auto_create: AutoCreate,
-    /// Limits auto-create by non-admin tokens.
-    names: NameGate,
     /// The choices of names that [`Service::resolve`] has logged recently.
     logged_choices: Mutex<LogThrottle>,
     /// The new counter rows that [`Service::resolve`] has warned about recently.
@@ -199,7 +195,6 @@ impl Service {
             key_shares: KeyShares::new(),
             grant_log: components.grant_log,
             auto_create: components.auto_create,
-            names: NameGate::default(),
             logged_choices: Mutex::default(),
             logged_same_numbers: Mutex::default(),
             stopping: components.stopping,

@@ -5,7 +5,7 @@
 //! proposed. A concurrent change could let it succeed without room for a block, or without a
 //! restore's margin.
 
-use highwater_common::sequence::{IdForm, SequenceName, Settings, TimeLayout};
+use highwater_common::sequence::{IdForm, NUMBER_SAFE_MAX, SequenceName, Settings, TimeLayout};
 use highwater_common::wire::{CreateBody, IdempotencyKey};
 use serde::Deserialize;
 
@@ -370,22 +370,15 @@ impl Service {
         self.execute_alter(context, alter, None, dry_run).await
     }
 
-    /// Alters a sequence, and lets its ids become JSON strings. Only a change that does so raises
-    /// the feature level.
+    /// Alters a sequence, and lets its ids become JSON strings.
     pub(crate) async fn widen(
         &self,
         context: RequestContext<'_>,
         alter: &Alter,
         dry_run: DryRun,
     ) -> Result<Sequence, ServiceError> {
-        let id_form = match self.alter(context, alter, DryRun::Yes).await {
-            Ok(_) => None,
-            Err(ServiceError::Refused(Refusal::FormFixed {
-                id_form: IdForm::Number,
-                ..
-            })) => Some(IdForm::Text),
-            Err(error) => return Err(error),
-        };
+        let needs_text = alter.changes.max_value > Some(NUMBER_SAFE_MAX);
+        let id_form = needs_text.then_some(IdForm::Text);
         self.execute_alter(context, alter, id_form, dry_run).await
     }
 
@@ -553,7 +546,6 @@ impl Service {
     ) -> Result<Outcome, ServiceError> {
         let mut outcome = match mark.filter(|_| dry_run == DryRun::No) {
             Some(to) => {
-                self.check_first_layout(context, &command).await?;
                 // If the change is rejected, so is the advance: the sequence stays retired, or its
                 // `max_value` stays below the target. Only a concurrent create is an exception.
                 let sequence = name.clone();
@@ -577,25 +569,10 @@ impl Service {
         command: Command,
         dry_run: DryRun,
     ) -> Result<Outcome, ServiceError> {
-        self.check_first_layout(context, &command).await?;
         unless_refused(match dry_run {
             DryRun::No => self.change(command, context).await?,
             DryRun::Yes => self.dry_run(&self.read_latest(context).await?, &command),
         })
-    }
-
-    /// Rejects an invalid layout before it raises the feature level, which would rule out a
-    /// downgrade.
-    async fn check_first_layout(
-        &self,
-        context: RequestContext<'_>,
-        command: &Command,
-    ) -> Result<(), ServiceError> {
-        if command.sets_layout() && self.consensus.tables().level() < command.required_level() {
-            let table = self.table_for_write(context.deadline).await?;
-            unless_refused(self.dry_run(&table, command))?;
-        }
-        Ok(())
     }
 
     /// Returns the outcome that the command would have in this table now.

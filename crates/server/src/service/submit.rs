@@ -34,16 +34,31 @@ impl Service {
         }
         // Attaching the token needs no level check: creating the token already raised the level.
         let command = command.with_token(caller.token());
-        if let Command::GrantAllWithToken {
-            create: Some(_), ..
-        } = command
-        {
-            return Box::pin(self.submit_auto_create(command, deadline)).await;
+        if self.would_bypass_name_limits(&command) {
+            Box::pin(self.raise_level(FeatureLevel::NEW_NAMES, deadline)).await?;
         }
         Ok(self
             .batcher
             .submit_unless_abandoned(command, None, deadline, abandoned)
             .await?)
+    }
+
+    /// Returns whether a non-admin token would create a name at a level that does not count it.
+    fn would_bypass_name_limits(&self, command: &Command) -> bool {
+        let Command::GrantAllWithToken {
+            token,
+            parts,
+            create: Some(_),
+            ..
+        } = command
+        else {
+            return false;
+        };
+        self.consensus.tables().with_table(|table| {
+            table.header().level < FeatureLevel::NEW_NAMES
+                && table.missing_names(parts) > 0
+                && table.non_admin_token(*token).is_some()
+        })
     }
 
     /// Submits a change like [`Self::submit`], with a follow-up that no other command can precede.

@@ -13,9 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::error::unexpected_outcome;
 use super::{Caller, Permission, RequestContext, Service, ServiceError, ServiceHandle};
 use crate::consensus::APPLY_BARRIER_TIMEOUT;
-use crate::table::{
-    Command, FeatureLevel, NameShare, Outcome, Refusal, Token, TokenChange, TokenId, Tokens,
-};
+use crate::table::{Command, NameShare, Outcome, Refusal, Token, TokenChange, TokenId, Tokens};
 use crate::types::NodeId;
 
 /// How often a node checks for token uses to replicate.
@@ -64,15 +62,7 @@ impl Service {
         if context.caller.name().is_none() && !matches!(change, TokenChange::Revoke { .. }) {
             return Err(ServiceError::NoAdmin);
         }
-        let command = Command::Token(change);
-        // A rejected request must not raise the level beyond that of other tokens.
-        if command.required_level() > FeatureLevel::TOKENS
-            && let Outcome::Refused(refusal) =
-                self.dry_run(&self.read_latest(context).await?, &command)
-        {
-            return Err(ServiceError::Refused(refusal));
-        }
-        let committed = self.submit(command, context).await?;
+        let committed = self.submit(Command::Token(change), context).await?;
         match committed.outcome {
             Outcome::TokensChanged => {}
             Outcome::Refused(refusal) => return Err(ServiceError::Refused(refusal)),
@@ -113,8 +103,6 @@ impl Service {
         limit: u64,
     ) -> Result<NameShare, ServiceError> {
         self.authorize_change(context).await?;
-        // Check that the token exists first: a typo must not raise the feature level.
-        self.sequence_limit(context, &token).await?;
         let command = Command::LimitNames { token, limit };
         match self.submit(command, context).await?.outcome {
             Outcome::NamesLimited(share) => Ok(share),

@@ -80,7 +80,7 @@ impl Table {
     }
 
     /// Checks that this many more names fit outside the admin reserve.
-    pub(crate) fn check_unreserved(&self, names: usize) -> Result<(), Refusal> {
+    fn check_unreserved(&self, names: usize) -> Result<(), Refusal> {
         if self.len() + names <= UNRESERVED_NAMES_MAX {
             return Ok(());
         }
