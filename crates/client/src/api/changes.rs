@@ -5,8 +5,7 @@ use std::convert::identity;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::{
     AdvanceBody, AdvancedBody, AlterBody, CreateBody, IdempotencyKey, ImportBody, ImportResult,
-    ImportedBody, ImportsBody, Number, ProblemCode, ProblemOutcome, PurgeBody, PurgedBody,
-    SequenceBody,
+    ImportedBody, ImportsBody, Number, ProblemOutcome, PurgeBody, PurgedBody, SequenceBody,
 };
 use reqwest::{Method, StatusCode};
 
@@ -219,15 +218,7 @@ impl<'a> Changes<'a> {
     ) -> Result<(ChangeStatus, Vec<ImportedBody>), ClientError> {
         let request = self.request(Method::POST, "/v1/sequences".to_owned());
         let exact = request.with_query("rounding", "none");
-        match self.send_import(exact, sequences).await {
-            // A node before release 0.11.0 rejects the parameter, and rounds nothing.
-            Err(ClientError::Refused { problem })
-                if ProblemCode::of(&problem) == Some(ProblemCode::InvalidQuery) =>
-            {
-                self.import(sequences).await
-            }
-            imported => imported,
-        }
+        self.send_import(exact, sequences).await
     }
 
     async fn send_import(

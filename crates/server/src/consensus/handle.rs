@@ -438,7 +438,7 @@ impl RaftHandle {
         if logged.is_due(&peer.to_string(), Instant::now()) {
             let error = format!(
                 "node {peer} runs {version}, and counts as unavailable because a rolling upgrade \
-                 needs 0.10 or later; stop all nodes to upgrade, or roll through 0.10.1; see \
+                 needs 0.11 or later; stop all nodes to upgrade, or roll through 0.13.0; see \
                  docs/operate/upgrade.md"
             );
             tracing::warn!(%peer, error, "peer runs an unsupported release");

@@ -56,12 +56,10 @@ impl Monitor {
         // A node that has just started may lack the leader's address, or a connection to it.
         while Instant::now() < deadline {
             if let Leader::Remote(id, member) = self.handle.leader()
-                && let Some(status) = self.handle.status_of(id, &member, deadline).await
+                // A leader whose release is too old has no status, and may not decode the call.
+                && self.handle.status_of(id, &member, deadline).await.is_some()
             {
                 let call = Call::ElectionAge { term };
-                if !status.can_decode(&call) {
-                    return None;
-                }
                 let reply = self.handle.call(id, &member, call, deadline).await;
                 if let Ok(Reply::ElectionAge { age_ms: Some(ms) }) = reply {
                     return Some(Duration::from_millis(ms));

@@ -74,8 +74,8 @@ impl Monitor {
         (view, samples)
     }
 
-    /// Sends `call` to the other members that replied to a poll and can decode it. Returns
-    /// the replies that arrive before the deadline.
+    /// Sends `call` to the other members that replied to a poll. Returns the replies that
+    /// arrive before the deadline.
     pub(super) async fn call_members(
         &self,
         polled: &ClusterView,
@@ -86,9 +86,7 @@ impl Monitor {
             if *id == self.handle.node() {
                 return None;
             }
-            if !view.status.as_ref()?.can_decode(&call) {
-                return None;
-            }
+            view.status.as_ref()?;
             let reply = self.handle.call(*id, &view.member, call.clone(), deadline);
             Some((*id, reply.await.ok()?))
         });
