@@ -1225,36 +1225,17 @@ BEGIN
     END;
 END $$;
 
--- Release 0.6.0 defined next_id in PL/pgSQL, and a running statement fails if a function changes its
--- language. Such a database therefore keeps that language until its owner calls the procedure above.
--- The function contains the body of take_from_connection, because another call would slow every id.
--- Only its source identifies it, because the released scripts replace next_id without leaving a record.
-IF EXISTS (SELECT FROM pg_proc WHERE oid = to_regprocedure('highwater.next_id(text)') AND prosrc ~ 'kept_calls') THEN
-    EXECUTE format('CREATE OR REPLACE FUNCTION highwater.next_id(sequence_name text) RETURNS bigint '
-        'LANGUAGE plpgsql VOLATILE STRICT AS %L', format($$
-DECLARE
-    counter pg_catalog.regclass;
-BEGIN
-    IF pg_catalog.jsonb_exists(highwater.settings(), sequence_name) THEN
-        counter := highwater.register(sequence_name, 'counter');
-        RETURN highwater.take(sequence_name, highwater.register(sequence_name, 'ticket'),
-            counter, (pg_catalog.pg_sequence_parameters(counter)).increment,
-            OPERATOR(pg_catalog.-) highwater.load(sequence_name, 'last'), highwater.load(sequence_name, 'stamp'),
-            highwater.planned_location(sequence_name));
-    END IF;%s;
-END $$, (SELECT prosrc FROM pg_proc WHERE oid = 'highwater.take_from_connection'::regproc)));
 -- `highwater postgres convert` replaces a stand-in only when the cluster has its sequences.
-ELSIF current_setting('highwater.keeps_stand_in', true) IS DISTINCT FROM 'on' THEN
+IF current_setting('highwater.keeps_stand_in', true) IS DISTINCT FROM 'on' THEN
     CALL highwater.inline_next_id();
 END IF;
 
--- A buffer of release 0.7.0 lacks a ticket, and a running statement may still call its function.
+-- A buffer of release 0.7.0 lacks a ticket, and a running statement of that release must not take ids without it.
 FOR buffer_name IN SELECT jsonb_object_keys(highwater.settings()) LOOP
     CALL highwater.create_register(buffer_name, 'ticket');
 END LOOP;
 IF to_regprocedure('highwater.take(text, regclass, regclass, regclass)') IS NOT NULL THEN
-    CREATE OR REPLACE FUNCTION highwater.take(sequence_name text, counter regclass, last regclass, stamp regclass) RETURNS bigint
-    LANGUAGE plpgsql AS 'BEGIN RETURN highwater.next_id(sequence_name); END';
+    DROP FUNCTION highwater.take(text, regclass, regclass, regclass);
 END IF;
 
 -- Returns whether a refill has failed because its sequence is retired, and no default needs it. A dropped

@@ -13,6 +13,7 @@ use highwater_common::wire::PutTokenBody;
 use tokio::sync::OnceCell;
 use tokio_postgres::error::SqlState;
 
+use crate::postgres::decide::rules::CONVERT_HINT;
 use crate::postgres::error::{Error, Finding};
 use crate::postgres::shard::{End, Shard, Transaction, each};
 use crate::postgres::sql::{self, array, literal, statement_timeout};
@@ -200,6 +201,9 @@ impl Probe {
     }
 
     fn hint(&self) -> String {
+        if self.mentions("highwater.inspect_node") {
+            return CONVERT_HINT.to_owned();
+        }
         if self.mentions("highwater_cluster_id") {
             return "upgrade the nodes to the release of this command".to_owned();
         }
@@ -222,16 +226,8 @@ async fn probe_node(
     node: usize,
     sequences: &[&str],
 ) -> Result<Result<String, String>, Error> {
-    // With the routines of release 0.7.0, only a role that may lease can probe.
-    // This transaction may have installed the present routines since the shard's setup was read.
-    let has_inspector = "SELECT to_json(to_regproc('highwater.inspect_node') IS NOT NULL)";
-    let function = if transaction.read::<bool>(has_inspector).await? == [true] {
-        "inspect_node"
-    } else {
-        "probe_node"
-    };
     let query = format!(
-        "SAVEPOINT probe; {}; SELECT to_json(highwater.{function}({node}, {}, true))",
+        "SAVEPOINT probe; {}; SELECT to_json(highwater.inspect_node({node}, {}, true))",
         statement_timeout(PROBE_WAIT),
         array(sequences)
     );

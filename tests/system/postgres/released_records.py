@@ -22,6 +22,26 @@ ITEMS_RANGE_SIZE = 30_000_000
 class RecordedShards(BufferedShards):
     """Adds the cases for the seals, records and native ranges that shards have since release 0.8.0."""
 
+    def test_upgrade_during_inserts_fails_none_and_repeats_no_id(self):
+        scripted = self.clone_shards()
+        converted = self.clone_shards()
+        seen = []
+
+        with Load([shard.address() for shard in scripted + converted], seen, sizes=(1, 30, 300)) as load:
+            load.wait_for_ids(1)
+            self.run_script(*scripted)
+            self.convert(*converted)
+            load.wait_for_ids(3_000)
+
+        self.assert_distinct(seen)
+        self.assertLessEqual(max(seen), self.marks()["photos_id_seq"])
+
+    def test_check_accepts_the_shards(self):
+        report = self.call("postgres", "check", *self.shards.values())
+
+        self.assertEqual(report["problems"], [])
+        self.assertEqual([shard["sequences"] for shard in report["shards"]], [len(self.keys)] * len(self.shards))
+
     def restore_native_shards(self):
         shards = [self.restore(dump) for dump in NATIVE_DUMPS]
         for shard, other in zip(shards, reversed(shards)):

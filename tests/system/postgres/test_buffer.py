@@ -422,7 +422,9 @@ class Upgrade(IdCase):
         self.admin.execute("SELECT pg_sleep(1.1)")  # The maximum age of a range.
         self.assertGreater(insert(self.admin)[0], floor)
 
-    def test_script_fails_no_insert(self):
+    def test_script_fails_no_insert_once_it_has_run(self):
+        install(self.server, self.database)
+
         with Load(self.writers, self.ids) as load:
             load.wait_for_ids(500)
             for _ in range(3):
@@ -485,18 +487,17 @@ class Upgrade(IdCase):
 
             self.assert_distinct(insert(app, 100))
 
-    def test_convert_fails_no_insert_and_keeps_the_order_until_the_owner_chooses(self):
+    def test_convert_keeps_the_order_until_the_owner_chooses(self):
+        self.ids += insert(self.admin, 100)
+        self.cluster.convert(self.address)
         with Load(self.writers, self.ids) as load:
             load.wait_for_ids(500)
-            self.cluster.convert(self.address)
             self.assert_follows_an_advance()
             self.cluster.convert(self.address, "--reserve", "1m")
             load.wait_for_ids(2_000)
         self.ids += insert(self.admin)
         self.assertGreater(value(self.admin, "SELECT ids_left FROM highwater.reserves()"), 0)
         self.assertEqual(value(self.admin, f"SELECT latest_id FROM highwater.read_buffer('{SEQUENCE}')"), self.ids[-1])
-
-        self.admin.execute("CALL highwater.inline_next_id()")
 
         with Load(self.writers, self.ids) as load:
             self.cluster.convert(self.address, "--max-age", "1s")

@@ -8,7 +8,7 @@ The dumps and the node's directory have fixed addresses, so run this file under 
 
 import psycopg
 from buffers import insert
-from released_buffers import BufferedShards
+from released_buffers import FirstBufferedShards
 from released_records import AddressedShards, RecordedShards
 from released_shards import CHECK_FAILED, CONFLICT, adopt_location
 from shards import value
@@ -134,7 +134,7 @@ class NullCodeShards(StartedShards):
 def cases_for(archive):
     release = archive.parent.name
     earlier = {
-        "0.7.0": BufferedShards,
+        "0.7.0": FirstBufferedShards,
         "0.8.0": RecordedShards,
         "0.9.0": AddressedShards,
         "0.10.0": AddressedShards,
