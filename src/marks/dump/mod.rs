@@ -21,7 +21,7 @@ use highwater_server::sql::{Cursor, Dialect, Tokens};
 
 use self::framing::Frames;
 pub(crate) use self::framing::detect;
-use self::objects::{Kind, Objects};
+use self::objects::{COLUMNS_MAX, Kind, Objects};
 use self::rows::Rows;
 use self::scanner::{Scanner, TEXT_BYTES_MAX};
 use super::columns::Field;
@@ -158,6 +158,12 @@ impl Dump<'_, '_> {
         } else {
             Some(())
         };
+        if understood.is_none() && self.objects.all.iter().any(|it| it.has_too_many_columns) {
+            return Err(Problem::new(
+                format!("a table has more than {COLUMNS_MAX} columns"),
+                "leave that table out of the dump, and list its counter in a file of its own",
+            ));
+        }
         understood.ok_or_else(unreadable)
     }
 

@@ -64,6 +64,8 @@ pub(super) struct Object {
     /// Whether a MySQL table has no options, so that `AUTO_INCREMENT=` may be missing.
     pub(super) lacks_options: bool,
     pub(super) columns: Vec<TableColumn>,
+    /// Whether the dump has named a column beyond [`COLUMNS_MAX`].
+    pub(super) has_too_many_columns: bool,
     /// The number of columns whose position `CREATE TABLE` gives.
     pub(super) width: usize,
     /// The indexes of the tables that this one inherits from, or is a partition of.
@@ -97,7 +99,9 @@ impl Object {
     /// Returns the column with this name, and adds it if it is new.
     pub(super) fn column(&mut self, name: &str) -> Option<&mut TableColumn> {
         let index = self.position(name).unwrap_or(self.columns.len());
-        if index == self.columns.len() && index < COLUMNS_MAX {
+        if index == COLUMNS_MAX {
+            self.has_too_many_columns = true;
+        } else if index == self.columns.len() {
             self.columns.push(TableColumn {
                 name: name.to_owned(),
                 ..TableColumn::default()

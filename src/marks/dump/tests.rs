@@ -473,7 +473,7 @@ fn table_with_too_many_columns_is_rejected() {
 
     let outcome = outcome(&format!("CREATE TABLE t ({});", columns.join(",")));
 
-    assert!(outcome.contains("not understood"), "{outcome}");
+    assert!(outcome.contains("more than 4096 columns"), "{outcome}");
 }
 
 #[test]

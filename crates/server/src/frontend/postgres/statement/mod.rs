@@ -2,6 +2,7 @@
 
 mod select;
 
+use self::select::COLUMNS_MAX;
 pub(super) use self::select::{Argument, Column, Expression, Select, Source};
 use super::error::Error;
 use super::value::Oid;
@@ -74,6 +75,12 @@ impl Statement {
             reset(&mut rest)
         };
         let statement = statement.filter(|_| rest.is_done());
+        let columns = statement.as_ref().map_or(0, |it| it.columns().len());
+        if columns > COLUMNS_MAX {
+            let detail =
+                format!("the result has {columns} columns, and the limit is {COLUMNS_MAX}");
+            return Err(Error::new("0A000", detail, "use several statements"));
+        }
         let statement = statement.or_else(|| Select::fixed(cursor, types).map(Self::Select));
         statement.ok_or_else(|| Error::unsupported(cursor.text()))
     }
@@ -273,11 +280,22 @@ mod tests {
     }
 
     #[test]
+    fn error_for_too_many_columns_names_the_limit() {
+        let text = format!("SELECT 1{}", ",1".repeat(32));
+        let tokens = Tokens::new(&text, Dialect::Postgres).unwrap();
+
+        let parsed = Statement::parse(tokens.statements().next().unwrap(), &mut Vec::new());
+
+        let error = format!("{:?}", parsed.unwrap_err());
+        assert!(error.contains("33 columns, and the limit is 32"), "{error}");
+    }
+
+    #[test]
     fn columns_and_parameters_of_a_statement_are_limited() {
         let columns = |count: usize| format!("SELECT 1{}", ",1".repeat(count - 1));
 
         assert!(parse(&columns(32), vec![]).is_ok());
-        assert!(parse(&columns(33), vec![]).is_err());
+        assert_eq!(parse(&columns(33), vec![]), Err("0A000"));
         assert!(parse("SELECT nextval($64)", vec![]).is_ok());
         assert!(parse("SELECT nextval($65)", vec![]).is_err());
     }

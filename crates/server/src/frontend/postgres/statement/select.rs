@@ -13,7 +13,7 @@ use crate::frontend::sql::{Cursor, FixedReply, Token};
 const REFILL_COLUMNS: [(&str, Oid); 3] = [("first_id", INT8), ("increment", INT8), ("size", INT8)];
 /// Maximum columns of a result.
 /// Test: `columns_and_parameters_of_a_statement_are_limited`.
-const COLUMNS_MAX: usize = 32;
+pub(super) const COLUMNS_MAX: usize = 32;
 
 /// A statement that returns rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Select {
         let is_table_function = parser.cursor.eat("* from");
         let mut columns = vec![parser.column()?];
         let mut source = Source::OneRow;
-        while !is_table_function && columns.len() < COLUMNS_MAX && parser.cursor.eat(",") {
+        while !is_table_function && parser.cursor.eat(",") {
             columns.push(parser.column()?);
         }
         if !is_table_function && parser.cursor.eat("from") {
