@@ -16,6 +16,8 @@ use highwater_common::sequence::{NAME_LENGTH_MAX, SequenceName};
 use highwater_common::wire::{IDEMPOTENCY_KEY_BYTES_MAX, IdempotencyKey};
 use highwater_history::Line;
 #[cfg(fuzzing)]
+pub use highwater_import::marks::fuzzing::marks;
+#[cfg(fuzzing)]
 pub use highwater_server::fuzzing::*;
 
 /// Fuzzes the parsers of sequence names and idempotency keys.
@@ -52,11 +54,6 @@ pub fn history_lines(bytes: &[u8]) {
     }
 }
 
-/// Fuzzes the readers of lists, exports and dumps.
-pub fn marks(bytes: &[u8]) {
-    crate::marks::fuzzing::marks(bytes);
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -66,11 +63,7 @@ mod tests {
 
     type Target = fn(&[u8]);
 
-    const TARGETS: [(&str, Target); 3] = [
-        ("names", names),
-        ("history_lines", history_lines),
-        ("marks", marks),
-    ];
+    const TARGETS: [(&str, Target); 2] = [("names", names), ("history_lines", history_lines)];
 
     #[test]
     fn every_target_passes_on_its_corpus() {

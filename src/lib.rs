@@ -22,12 +22,6 @@ pub mod client;
 #[cfg(all(feature = "cli", any(fuzzing, test)))]
 pub mod fuzzing;
 pub mod history;
-#[cfg(feature = "cli")]
-mod import;
-#[cfg(feature = "cli")]
-mod marks;
-#[cfg(feature = "cli")]
-mod postgres;
 pub mod wire;
 
 pub use highwater_common::secrets::{SecretError, TokenSecret, TokenSecretError};

@@ -3,7 +3,7 @@
 -- Without it, every shard would store the ids 1, 2, 3 in a new table. The guard gives such a table a trigger,
 -- which moves its sequence into the band before an insert. The session that has created the trigger is exempt,
 -- because a migration may expect its own rows to start at 1. `convert` runs this script after convert.sql, and
--- src/postgres/decide/bands.rs assigns the bands.
+-- crates/shards/src/decide/bands.rs assigns the bands.
 --
 -- Invariant: nothing here rejects a statement, or changes the definition of a column or a sequence. Rejecting
 -- inserts or setting bounds would break migrations that fill their tables.

@@ -2,7 +2,7 @@
 --
 -- The command runs this script after highwater.sql and sequences.sql, in one transaction with
 -- the search_path pg_catalog. It creates no table, so a publication FOR ALL TABLES publishes nothing new.
--- src/postgres/apply has the order of the steps, and the invariant that this order keeps.
+-- crates/shards/src/apply has the order of the steps, and the invariant that this order keeps.
 
 ----------------------------------------------------------------------------------------------------
 -- The link to the cluster

@@ -1,7 +1,7 @@
 -- Lists the calls of currval that may be wrong, in the objects of stored_code.sql whose numbers are in the array $1.
 -- Each row is one JSON object. The query needs the search_path pg_catalog.
 --
--- src/postgres/read/currval.rs fills in the names in braces. It ignores a name that the code computes, except for
+-- crates/shards/src/read/currval.rs fills in the names in braces. It ignores a name that the code computes, except for
 -- that of a trigger's table.
 
 {overloads}, objects AS MATERIALIZED (

@@ -19,7 +19,7 @@ CREATE OR REPLACE FUNCTION highwater.is_guarded() RETURNS boolean
 RETURN coalesce(highwater.parameter('highwater.guard')::boolean, true);
 
 -- Returns the defaults that call highwater.next_id. Without a relation, pg_get_expr takes no lock.
--- src/postgres/sql.rs fills in the pattern in braces.
+-- crates/shards/src/sql.rs fills in the pattern in braces.
 CREATE OR REPLACE FUNCTION highwater.defaults() RETURNS TABLE (id oid, relation oid, number smallint, sequence_name text)
 LANGUAGE sql STABLE AS $$
     SELECT d.oid, adrelid, adnum, substring(pg_get_expr(adbin, 0) FROM $re${next_id_call}$re$)

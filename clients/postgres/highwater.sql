@@ -423,7 +423,7 @@ RETURN hashtextextended(pg_relation_filepath(ticket) COLLATE "C", interval_hash_
 
 -- Returns 62 bits that differ in every copy of a buffer. A crash of one process loses the end of the WAL
 -- without changing the server's start, but it resets the statistics, as PostgreSQL's manual states.
--- src/postgres/state/database.rs has the newest release that the tests have crashed.
+-- crates/shards/src/state/database.rs has the newest release that the tests have crashed.
 CREATE OR REPLACE FUNCTION highwater.fingerprint_at(location bigint) RETURNS bigint
 RETURN 4611686018427387903 & interval_hash_extended(pg_stat_get_bgwriter_stat_reset_time() - '2000-01-01Z', location);
 

@@ -4,7 +4,7 @@
 --
 -- `highwater postgres` runs this query before it has installed anything, and the guard runs it as the
 -- function highwater.keys, so both apply the same rules. It needs the search_path pg_catalog, and locks
--- no table. src/postgres/sql.rs fills in the pattern in braces.
+-- no table. crates/shards/src/sql.rs fills in the pattern in braces.
 
 WITH columns AS MATERIALIZED (
     SELECT c.oid, c.relname, c.relkind, c.relowner, attname, attidentity, attinhcount,

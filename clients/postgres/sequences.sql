@@ -9,7 +9,7 @@ BEGIN
     EXECUTE format('ALTER ROUTINE %s OWNER TO %s', routine, (SELECT proowner::regrole FROM pg_proc WHERE oid = 'highwater.cap'::regproc));
 END $$;
 
--- Drops the amendments to a record, which are named after it. src/postgres/state/record.rs describes them.
+-- Drops the amendments to a record, which are named after it. crates/shards/src/state/record.rs describes them.
 CREATE OR REPLACE PROCEDURE highwater.drop_amendments(record_name text) LANGUAGE plpgsql SET search_path FROM CURRENT AS $$
 DECLARE
     page regprocedure;

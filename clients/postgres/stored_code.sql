@@ -1,5 +1,5 @@
 -- Lists the objects whose code calls pg_get_serial_sequence, or is bound to a currval(text) that `convert` has
--- installed. The query needs the search_path pg_catalog, and the list `overloads` of src/postgres/shard/currval.rs.
+-- installed. The query needs the search_path pg_catalog, and the list `overloads` of crates/shards/src/shard/currval.rs.
 --
 -- Only the column `source` locks tables. A query that selects it must therefore limit the objects.
 

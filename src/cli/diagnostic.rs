@@ -14,7 +14,7 @@ use highwater_history::CheckError;
 
 use super::error::CliError;
 use super::health::with_runbook;
-use crate::marks::Location;
+use highwater_import::marks::Location;
 
 /// An error message with an optional cause and fix. If both are absent, `what` holds the whole
 /// message.

@@ -23,9 +23,9 @@ use super::diagnostic::hints::NO_LEARNER;
 use super::diagnostic::{Diagnostic, SEE_HELP};
 use super::health::QUORUM_RUNBOOK;
 use crate::agent::AgentError;
-use crate::import::ImportError;
-use crate::marks::Location;
-use crate::postgres::error::Finding;
+use highwater_import::ImportError;
+use highwater_import::marks::Location;
+use highwater_shards::error::Finding;
 
 /// Process exit codes. They are a stable part of the interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use super::diagnostic::Diagnostic;
 use super::error::CliError;
 use super::input::Input;
 use super::output::Output;
-use crate::marks::{List, ListError, Mark, Purpose, dump};
+use highwater_import::marks::{List, ListError, Mark, Purpose, dump};
 
 /// Help text that describes the formats and their limits.
 pub(super) const FORMATS: &str = "\

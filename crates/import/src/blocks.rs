@@ -8,7 +8,7 @@ use highwater_common::wire::SequenceBody;
 use super::existing::{settings, value};
 
 /// Returns whether the block that ends at the next value above `used` holds that id.
-pub(crate) fn next_block_holds(sequence: &SequenceBody, used: u64) -> bool {
+pub fn next_block_holds(sequence: &SequenceBody, used: u64) -> bool {
     let mark = sequence.high.map_or(0, value).max(used);
     settings(sequence).is_some_and(|settings| mark < settings.round_up(used))
 }

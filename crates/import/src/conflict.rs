@@ -11,7 +11,7 @@ use crate::marks::{Mark, SequenceState};
 
 /// A setting whose value in the cluster is not the requested one.
 #[derive(Debug)]
-pub(crate) struct Difference {
+pub struct Difference {
     pub(crate) setting: &'static str,
     found: String,
     requested: String,
@@ -62,7 +62,7 @@ fn in_time(requested: Option<TimeLayout>, found: &SequenceBody) -> Option<Differ
 }
 
 /// Compares the settings of `sequence create`, in which an omitted setting requests its default.
-pub(crate) fn in_create(requested: &CreateBody, found: &SequenceBody) -> Vec<Difference> {
+pub fn in_create(requested: &CreateBody, found: &SequenceBody) -> Vec<Difference> {
     let time = requested.time;
     let default = Settings::default();
     let increment = requested
@@ -109,7 +109,7 @@ pub(crate) fn in_entry(mark: &Mark, found: &SequenceBody) -> Vec<Difference> {
 }
 
 /// Returns the message of a conflict.
-pub(crate) fn describe(differences: &[Difference]) -> String {
+pub fn describe(differences: &[Difference]) -> String {
     let differences = Vec::from_iter(differences.iter().map(Difference::to_string));
     format!(
         "the sequence already exists with different settings: {}",

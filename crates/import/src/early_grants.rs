@@ -14,16 +14,16 @@ use crate::marks::Mark;
 
 /// A counter that has granted ids below a mark that it did not cover yet.
 #[derive(Debug)]
-pub(crate) struct EarlyGrant<'a> {
+pub struct EarlyGrant<'a> {
     /// The counter's entry with the highest mark.
-    pub(crate) mark: &'a Mark,
+    pub mark: &'a Mark,
     /// The counter's high-water mark before the import.
-    pub(crate) previous: u64,
+    pub previous: u64,
 }
 
 /// Returns the counters with early grants, ordered by name. After a failed request, `results` lacks
 /// the last entries, which the cluster may still have applied.
-pub(crate) fn find<'a>(
+pub fn find<'a>(
     marks: &'a [Mark],
     existing: &Existing,
     results: &[ImportedBody],

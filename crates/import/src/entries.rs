@@ -27,11 +27,11 @@ const CONCURRENT_ENTRIES: usize = 32;
 
 /// The result for one entry.
 #[derive(Debug)]
-pub(crate) struct Sent {
-    pub(crate) imported: ImportedBody,
-    pub(crate) status: ChangeStatus,
+pub struct Sent {
+    pub imported: ImportedBody,
+    pub status: ChangeStatus,
     /// The fix for a rejection, if the usual one for its code does not apply.
-    pub(crate) fix: Option<String>,
+    pub fix: Option<String>,
 }
 
 impl Sent {
@@ -79,19 +79,19 @@ enum Rounding {
 
 /// The cluster that receives an import.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Destination<'a> {
-    pub(crate) client: &'a Client,
-    pub(crate) commands: &'a ShellCommands,
-    pub(crate) run: Run,
+pub struct Destination<'a> {
+    pub client: &'a Client,
+    pub commands: &'a ShellCommands,
+    pub run: Run,
     /// The listed sequences before the import.
-    pub(crate) existing: &'a Existing,
+    pub existing: &'a Existing,
     /// The margins of all entries, or none if the import leaves no margin.
-    pub(crate) margins: &'a [Margin],
+    pub margins: &'a [Margin],
 }
 
 impl<'a> Destination<'a> {
     /// Imports the entries, and returns their results in order.
-    pub(crate) async fn send(self, marks: &[Mark]) -> Result<Vec<Sent>, ClientError> {
+    pub async fn send(self, marks: &[Mark]) -> Result<Vec<Sent>, ClientError> {
         let mut sent = concurrently(marks.iter().map(|mark| self.settle(mark))).await?;
         for rounding in [Rounding::Up, Rounding::None] {
             let open = marks.iter().zip(&mut sent);
@@ -384,7 +384,7 @@ async fn concurrently<T>(
 }
 
 /// Returns the status of two requests together.
-pub(crate) fn combine(earlier: ChangeStatus, later: ChangeStatus) -> ChangeStatus {
+pub fn combine(earlier: ChangeStatus, later: ChangeStatus) -> ChangeStatus {
     if earlier == ChangeStatus::Uncertain || later == ChangeStatus::NotNeeded {
         earlier
     } else {

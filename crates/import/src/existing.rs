@@ -10,10 +10,10 @@ use super::PAGE_MAX;
 use crate::marks::{Mark, Origin};
 
 /// The listed sequences that exist, including retired ones.
-pub(crate) type Existing = BTreeMap<SequenceName, SequenceBody>;
+pub type Existing = BTreeMap<SequenceName, SequenceBody>;
 
 /// Returns the settings of a sequence, or `None` if the node has sent invalid ones.
-pub(crate) fn settings(sequence: &SequenceBody) -> Option<Settings> {
+pub fn settings(sequence: &SequenceBody) -> Option<Settings> {
     let settings = Settings::new(
         value(sequence.start),
         value(sequence.increment),
@@ -25,7 +25,7 @@ pub(crate) fn settings(sequence: &SequenceBody) -> Option<Settings> {
 
 /// Reads the first unread name and the page that follows it, until no name is left. Neither a long
 /// list nor a short list for a large cluster takes many requests.
-pub(crate) async fn read(
+pub async fn read(
     client: &Client,
     names: impl IntoIterator<Item = &SequenceName>,
 ) -> Result<Existing, ClientError> {
@@ -67,7 +67,7 @@ pub(crate) async fn read(
 }
 
 /// Returns whether the sequence's high-water mark covers the entry's mark.
-pub(crate) fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
+pub fn is_covered(mark: &Mark, found: &SequenceBody) -> bool {
     if mark.value.is_none() {
         return true;
     }
@@ -102,7 +102,7 @@ pub(crate) fn may_restart_row(mark: &Mark, found: &SequenceBody) -> bool {
 
 /// Takes a mark as it is written if its sequence has granted that id. The id is then Highwater's
 /// own, and its last digits can be zeros by chance.
-pub(crate) fn trust_granted_ids(marks: &mut [Mark], existing: &Existing) {
+pub fn trust_granted_ids(marks: &mut [Mark], existing: &Existing) {
     for mark in marks.iter_mut().filter(|mark| mark.rounding_allowance > 0) {
         let written = mark.at_least().saturating_sub(mark.rounding_allowance);
         let found = existing.get(&mark.sequence);
@@ -116,6 +116,6 @@ pub(crate) fn trust_granted_ids(marks: &mut [Mark], existing: &Existing) {
 }
 
 /// Unwraps a mark or a setting, which always fits in 64 bits.
-pub(crate) fn value(number: Number) -> u64 {
+pub fn value(number: Number) -> u64 {
     number.get().unwrap_or(u64::MAX)
 }

@@ -26,7 +26,7 @@ const HINTED_MARGINS: usize = 20;
 
 /// The value of `--margin-for`: the size of one sequence's margin.
 #[derive(Debug, Clone)]
-pub(crate) struct NamedSize {
+pub struct NamedSize {
     sequence: SequenceName,
     size: NonZeroU64,
 }
@@ -46,7 +46,7 @@ impl FromStr for NamedSize {
 
 /// The sizes of the margins of one import.
 #[derive(Debug)]
-pub(crate) struct Sizes {
+pub struct Sizes {
     default: NonZeroU64,
     /// The exceptions by unqualified name, because `x` and `public.x` are one counter.
     named: BTreeMap<SequenceName, NonZeroU64>,
@@ -54,7 +54,7 @@ pub(crate) struct Sizes {
 
 impl Sizes {
     /// Combines `--margin` and `--margin-for`.
-    pub(crate) fn new(
+    pub fn new(
         default: NonZeroU64,
         exceptions: &[NamedSize],
         marks: &[Mark],
@@ -85,18 +85,18 @@ impl Sizes {
 
 /// An old counter's position in its margin.
 #[derive(Debug, Serialize)]
-pub(crate) struct Margin {
-    pub(crate) sequence: SequenceName,
-    pub(crate) at_least: Number,
+pub struct Margin {
+    pub sequence: SequenceName,
+    pub at_least: Number,
     /// The highest id that the old counter may hand out.
-    pub(crate) limit: Number,
+    pub limit: Number,
     /// `None` if the old counter is above the limit.
-    pub(crate) left: Option<Number>,
+    pub left: Option<Number>,
 }
 
 impl Margin {
     /// Returns the margin that the old counter at `mark` has in an existing sequence.
-    pub(crate) fn of(found: &SequenceBody, mark: &Mark) -> Self {
+    pub fn of(found: &SequenceBody, mark: &Mark) -> Self {
         Self::below(found.start, value(found.increment), mark)
     }
 
@@ -196,7 +196,7 @@ fn largest_sizes(rejections: &[Rejection<'_>]) -> String {
 ///
 /// A margin that does not fit is an error, and is never reduced automatically. The old counter may
 /// have no cap, and would then pass a limit that the operator has not chosen.
-pub(crate) fn reserve(
+pub fn reserve(
     sizes: &Sizes,
     marks: &mut [Mark],
     existing: &Existing,
@@ -285,7 +285,7 @@ fn start_of_new(mark: &Mark, size: u64) -> Result<Number, Reason> {
 }
 
 /// Returns the size of the largest margin above the mark `at_least`, or 0 if none fits.
-pub(crate) fn largest_size(settings: &Settings, at_least: u64) -> u64 {
+pub fn largest_size(settings: &Settings, at_least: u64) -> u64 {
     let max_value = settings.max_value();
     // A margin may take at most half of the ids that remain. Highwater takes over the same
     // writers, so it needs at least as many ids.

@@ -9,7 +9,7 @@ use crate::marks::{Mark, Origin};
 /// by default. Whichever entries fail, none then creates the sequence below another's mark.
 ///
 /// Entries that lack a definition must come last.
-pub(crate) fn merge(marks: &mut [Mark], existing: &Existing) {
+pub fn merge(marks: &mut [Mark], existing: &Existing) {
     let mut new: Vec<_> = marks.iter_mut().collect();
     new.retain(|mark| !existing.contains_key(&mark.sequence));
     new.sort_by(|a, b| a.sequence.cmp(&b.sequence));
@@ -40,7 +40,7 @@ pub(crate) fn merge(marks: &mut [Mark], existing: &Existing) {
 
 /// Accepts a table with a counter in its only row if another entry gives its unused sequence a mark,
 /// as [`merge`] does for a missing sequence.
-pub(crate) fn accept_decided_rows(marks: &mut [Mark], existing: &Existing) {
+pub fn accept_decided_rows(marks: &mut [Mark], existing: &Existing) {
     let is_undecided = |mark: &Mark| {
         let found = existing.get(&mark.sequence);
         found.is_some_and(|found| may_restart_row(mark, found))

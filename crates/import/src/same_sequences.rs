@@ -21,7 +21,7 @@ const REMAINDER_HINT: &str = "if the application stores each value as one id, ad
     if it uses each value as a block of ids, as Hibernate does, omit start from the files instead";
 
 /// Fails unless every file lists every sequence, with the same series of ids.
-pub(crate) fn check(marks: &[Mark]) -> Result<(), ImportError> {
+pub fn check(marks: &[Mark]) -> Result<(), ImportError> {
     let mut names_by_file: BTreeMap<&str, BTreeSet<SequenceName>> = BTreeMap::new();
     let mut first_entries = BTreeMap::new();
     for mark in marks {

@@ -21,10 +21,10 @@ const SECTION: &str = "docs/reference/import.md#interleaved-shards";
 
 /// The increment of each interleaved counter in an import, by unqualified name.
 #[derive(Debug)]
-pub(crate) struct Interleaved(BTreeMap<SequenceName, u64>);
+pub struct Interleaved(BTreeMap<SequenceName, u64>);
 
 impl Interleaved {
-    pub(crate) fn find(marks: &[Mark]) -> Self {
+    pub fn find(marks: &[Mark]) -> Self {
         let mut first_remainders = BTreeMap::new();
         let mut increments = BTreeMap::new();
         for mark in marks {
@@ -44,7 +44,7 @@ impl Interleaved {
     }
 
     /// Gives the entries of interleaved counters an increment of 1. Other entries keep theirs.
-    pub(crate) fn merge(&self, marks: &mut [Mark]) -> Result<(), ImportError> {
+    pub fn merge(&self, marks: &mut [Mark]) -> Result<(), ImportError> {
         if self.0.is_empty() {
             return Err(ImportError::Usage(format!(
                 "--merge-shards found no counter with different remainders; pass the files of all \
@@ -69,7 +69,7 @@ impl Interleaved {
     }
 
     /// Returns a warning and a hint for each sequence that interleaved counters were imported into.
-    pub(crate) async fn warnings(
+    pub async fn warnings(
         &self,
         marks: &[Mark],
         client: &Client,

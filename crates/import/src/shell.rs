@@ -6,9 +6,9 @@ use highwater_common::wire::CreateBody;
 
 /// A builder of `highwater sequence` commands for one cluster.
 #[derive(Debug)]
-pub(crate) struct ShellCommands {
+pub struct ShellCommands {
     /// The quoted arguments that select the cluster, with a leading space.
-    pub(crate) connection: String,
+    pub connection: String,
 }
 
 impl ShellCommands {
@@ -35,7 +35,7 @@ impl ShellCommands {
     }
 
     /// Returns the command that creates a sequence with these settings.
-    pub(crate) fn create(&self, name: &SequenceName, settings: &CreateBody) -> String {
+    pub fn create(&self, name: &SequenceName, settings: &CreateBody) -> String {
         let numbers = [
             ("start", settings.start),
             ("increment", settings.increment),

@@ -62,7 +62,7 @@ impl Spelling {
 
 /// Returns one mark for each sequence that an entry applies to, in the order of the entries, and
 /// the notes and warnings for the user.
-pub(crate) async fn resolve(
+pub async fn resolve(
     client: &Client,
     marks: Vec<Mark>,
 ) -> Result<(Vec<Mark>, Vec<String>), ClientError> {

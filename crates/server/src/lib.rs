@@ -13,10 +13,9 @@
 //! the shared modules, such as `config`, `security` and `telemetry`. `crates/checks` has the exact
 //! rules and checks them.
 //!
-//! `offline` exports the operations that need no running node, `agent_requests` the HTTP code that
-//! the agent shares with a node, and `sql` the tokenizer that the importer shares with it. In tests,
-//! `sim` runs a whole cluster on a simulated network and disk, and `injected_bugs` proves that it
-//! detects bugs.
+//! `offline` exports the operations that need no running node, and `agent_requests` the HTTP code
+//! that the agent shares with a node. In tests, `sim` runs a whole cluster on a simulated network and
+//! disk, and `injected_bugs` proves that it detects bugs.
 #![expect(
     missing_docs,
     clippy::missing_errors_doc,
@@ -49,4 +48,3 @@ pub mod telemetry;
 pub mod types;
 
 pub use frontend::http::agent_requests;
-pub use frontend::sql;

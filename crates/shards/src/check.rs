@@ -9,48 +9,48 @@ use highwater_client::Client;
 use serde::Serialize;
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::bands::{Bands, ConvertedKeys};
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::decide::group::Scope;
-use crate::postgres::decide::rules::{CONVERT_HINT, SKIP_TABLE_HINT};
-use crate::postgres::decide::selection::Selection;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::plan::comparison::Comparison;
-use crate::postgres::read;
-use crate::postgres::shard::link::Probe;
-use crate::postgres::shard::roles::Tables;
-use crate::postgres::shard::{End, Shard, Transaction, each};
-use crate::postgres::sql;
-use crate::postgres::sql::RELEASE;
-use crate::postgres::state::buffer::{Buffer, Mode};
-use crate::postgres::state::keys::{Key, Source};
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::bands::{Bands, ConvertedKeys};
+use crate::decide::decision::PlannedSequence;
+use crate::decide::group::Scope;
+use crate::decide::rules::{CONVERT_HINT, SKIP_TABLE_HINT};
+use crate::decide::selection::Selection;
+use crate::error::{Error, Finding};
+use crate::plan::comparison::Comparison;
+use crate::read;
+use crate::shard::link::Probe;
+use crate::shard::roles::Tables;
+use crate::shard::{End, Shard, Transaction, each};
+use crate::sql;
+use crate::sql::RELEASE;
+use crate::state::buffer::{Buffer, Mode};
+use crate::state::keys::{Key, Source};
+use crate::state::survey::Survey;
 
 /// The number of unchecked keys that a warning names.
 const NAMED_KEYS: usize = 200;
 
 /// The result of a check. It has failed if there are problems.
 #[derive(Debug, Serialize)]
-pub(crate) struct Report {
+pub struct Report {
     pub(crate) cluster: String,
-    pub(crate) shards: Vec<ShardReport>,
-    pub(crate) problems: Vec<Finding>,
-    pub(crate) warnings: Vec<Finding>,
+    pub shards: Vec<ShardReport>,
+    pub problems: Vec<Finding>,
+    pub warnings: Vec<Finding>,
     /// The keys whose ids come from the application or from a function, and so may repeat.
-    pub(crate) unchecked_keys: BTreeSet<String>,
+    pub unchecked_keys: BTreeSet<String>,
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct ShardReport {
-    pub(crate) shard: String,
+pub struct ShardReport {
+    pub shard: String,
     /// The number of shared sequences that its keys use.
-    pub(crate) sequences: usize,
-    pub(crate) buffers: Vec<Buffer>,
+    pub sequences: usize,
+    pub buffers: Vec<Buffer>,
 }
 
 impl ShardReport {
-    pub(crate) fn of(survey: &Survey) -> Self {
+    pub fn of(survey: &Survey) -> Self {
         let names: BTreeSet<_> = survey.converted().map(|(_, name)| name).collect();
         let native: BTreeSet<_> = survey
             .ranges
@@ -66,7 +66,7 @@ impl ShardReport {
     }
 }
 
-pub(crate) async fn run(
+pub async fn run(
     shards: &[Shard],
     surveys: &mut [Survey],
     client: &Client,

@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 use highwater_common::wire::Number;
 use serde::Serialize;
 
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::read::positions;
-use crate::postgres::shard::{End, Shard};
-use crate::postgres::sql::{self, literal};
-use crate::postgres::state::survey::Survey;
+use crate::error::{Error, Finding};
+use crate::read::positions;
+use crate::shard::{End, Shard};
+use crate::sql::{self, literal};
+use crate::state::survey::Survey;
 
 /// Lets stand_in.sql replace the function.
 const DETACHING: &str = "SET LOCAL highwater.detaching = on;";
 
 /// A sequence that now counts locally.
 #[derive(Debug, Serialize)]
-pub(crate) struct Detached {
+pub struct Detached {
     sequence: String,
     /// The highest stored id, or 0.
     above: Number,
 }
 
 /// Fails if the database is or may be a shard, whose stand-in would repeat the ids of the others.
-pub(crate) async fn require_copy(survey: &Survey) -> Result<(), Error> {
+pub async fn require_copy(survey: &Survey) -> Result<(), Error> {
     let shard = &survey.shard;
     let refuse = |what| {
         let hint = "a detached shard repeats the ids of the others; if this is a copy, see \
@@ -62,7 +62,7 @@ async fn latest_id(shard: &Shard, name: &str) -> Result<u64, Error> {
 }
 
 /// Installs the stand-in above the stored ids, in one transaction.
-pub(crate) async fn run(shard: &Shard, survey: &Survey) -> Result<Vec<Detached>, Error> {
+pub async fn run(shard: &Shard, survey: &Survey) -> Result<Vec<Detached>, Error> {
     let mut sequences: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (key, name) in survey.converted() {
         sequences.entry(name).or_default().push(key);

@@ -8,11 +8,11 @@ use highwater_client::ClientError;
 use serde::Serialize;
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::connection::ConnectError;
+use crate::connection::ConnectError;
 
 /// The reason why a command stopped.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("cannot connect to {shard}: {cause}")]
     Connect { shard: String, cause: ConnectError },
     /// A statement failed, or its connection did.
@@ -85,34 +85,34 @@ fn join(problems: &[Finding]) -> String {
 
 /// A problem or a warning, with its fix.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Finding {
+pub struct Finding {
     /// Empty if the finding is about a sequence or the cluster.
-    pub(crate) shards: Vec<String>,
+    pub shards: Vec<String>,
     pub(crate) what: String,
-    pub(crate) hint: String,
+    pub hint: String,
     #[serde(skip)]
-    pub(crate) risk: Risk,
+    pub risk: Risk,
     /// `None` if the finding needs a fix of its own.
     #[serde(skip)]
-    pub(crate) cause: Option<Box<Cause>>,
+    pub cause: Option<Box<Cause>>,
 }
 
 /// The harm of a finding, with the worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Risk {
+pub enum Risk {
     RepeatedIds,
     Other,
 }
 
 /// A cause that can affect many keys, sequences or shards, and the one that a finding is about.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Cause {
-    pub(crate) name: String,
-    pub(crate) subject: String,
+pub struct Cause {
+    pub name: String,
+    pub subject: String,
 }
 
 impl Finding {
-    pub(crate) fn new(what: impl Into<String>, hint: impl Into<String>) -> Self {
+    pub fn new(what: impl Into<String>, hint: impl Into<String>) -> Self {
         Self {
             shards: Vec::new(),
             what: what.into(),
@@ -122,12 +122,12 @@ impl Finding {
         }
     }
 
-    pub(crate) fn risking(self, risk: Risk) -> Self {
+    pub fn risking(self, risk: Risk) -> Self {
         Self { risk, ..self }
     }
 
     /// Lets the text output combine the findings that have a cause of this name.
-    pub(crate) fn caused_by(mut self, name: impl Display, subject: impl Display) -> Self {
+    pub fn caused_by(mut self, name: impl Display, subject: impl Display) -> Self {
         self.cause = Some(Box::new(Cause {
             name: name.to_string(),
             subject: subject.to_string(),
@@ -135,7 +135,7 @@ impl Finding {
         self
     }
 
-    pub(crate) fn on(mut self, shard: impl Display) -> Self {
+    pub fn on(mut self, shard: impl Display) -> Self {
         self.shards.push(shard.to_string());
         self
     }

@@ -8,18 +8,23 @@
 //! 3. `apply` makes those changes.
 //!
 //! `plan` runs the first two steps for all sequences, and `check` reports its result. `shard` runs
-//! statements on one database, and their SQL is in clients/postgres. This module prints nothing: it
-//! returns its warnings as values.
+//! statements on one database, and their SQL is in clients/postgres. This crate is internal, and
+//! prints nothing: it returns its warnings as values to the `highwater` command.
+#![expect(
+    missing_docs,
+    clippy::missing_errors_doc,
+    reason = "internal crate with no stable API"
+)]
 
-pub(crate) mod apply;
-pub(crate) mod check;
-pub(crate) mod connection;
-pub(crate) mod decide;
-pub(crate) mod detach;
-pub(crate) mod error;
-pub(crate) mod plan;
-pub(crate) mod read;
-pub(crate) mod shard;
+pub mod apply;
+pub mod check;
+pub mod connection;
+pub mod decide;
+pub mod detach;
+pub mod error;
+pub mod plan;
+pub mod read;
+pub mod shard;
 mod sql;
-pub(crate) mod state;
-pub(crate) mod uninstall;
+pub mod state;
+pub mod uninstall;

@@ -7,25 +7,24 @@ use std::time::Duration;
 /// The release of this command and of its scripts.
 pub(super) const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-pub(super) const SEQUENCE_USES: &str = include_str!("../../clients/postgres/sequence_uses.sql");
-pub(super) const STAND_IN: &str = include_str!("../../clients/postgres/stand_in.sql");
-pub(super) const CONSTRAINTS: &str = include_str!("../../clients/postgres/constraints.sql");
-pub(super) const COLUMNS: &str = include_str!("../../clients/postgres/columns.sql");
-pub(super) const COMPARED_COLUMNS: &str =
-    include_str!("../../clients/postgres/compared_columns.sql");
-pub(super) const DEPENDENTS: &str = include_str!("../../clients/postgres/dependents.sql");
-pub(super) const REGISTERS: &str = include_str!("../../clients/postgres/registers.sql");
-pub(super) const HELD_IDS: &str = include_str!("../../clients/postgres/held_ids.sql");
-pub(super) const STORED_CODE: &str = include_str!("../../clients/postgres/stored_code.sql");
-pub(super) const CURRVAL_CALLS: &str = include_str!("../../clients/postgres/currval_calls.sql");
-const ROUTINES: &str = include_str!("../../clients/postgres/routines.sql");
-const KEYS: &str = include_str!("../../clients/postgres/keys.sql");
-const FUNCTION: &str = include_str!("../../clients/postgres/highwater.sql");
-const SWITCH_RULES: &str = include_str!("../../clients/postgres/switch_rules.sql");
-const SEQUENCES: &str = include_str!("../../clients/postgres/sequences.sql");
-const CONVERT: &str = include_str!("../../clients/postgres/convert.sql");
-const BANDS: &str = include_str!("../../clients/postgres/bands.sql");
-const GUARD: &str = include_str!("../../clients/postgres/guard.sql");
+pub(super) const SEQUENCE_USES: &str = include_str!("../sql/sequence_uses.sql");
+pub(super) const STAND_IN: &str = include_str!("../sql/stand_in.sql");
+pub(super) const CONSTRAINTS: &str = include_str!("../sql/constraints.sql");
+pub(super) const COLUMNS: &str = include_str!("../sql/columns.sql");
+pub(super) const COMPARED_COLUMNS: &str = include_str!("../sql/compared_columns.sql");
+pub(super) const DEPENDENTS: &str = include_str!("../sql/dependents.sql");
+pub(super) const REGISTERS: &str = include_str!("../sql/registers.sql");
+pub(super) const HELD_IDS: &str = include_str!("../sql/held_ids.sql");
+pub(super) const STORED_CODE: &str = include_str!("../sql/stored_code.sql");
+pub(super) const CURRVAL_CALLS: &str = include_str!("../sql/currval_calls.sql");
+const ROUTINES: &str = include_str!("../sql/routines.sql");
+const KEYS: &str = include_str!("../sql/keys.sql");
+const FUNCTION: &str = include_str!("../sql/highwater.sql");
+const SWITCH_RULES: &str = include_str!("../sql/switch_rules.sql");
+const SEQUENCES: &str = include_str!("../sql/sequences.sql");
+const CONVERT: &str = include_str!("../sql/convert.sql");
+const BANDS: &str = include_str!("../sql/bands.sql");
+const GUARD: &str = include_str!("../sql/guard.sql");
 
 /// Removes the guard, the band and its triggers, the link and the token.
 pub(super) const UNLINK: &str = "DROP EVENT TRIGGER IF EXISTS highwater_save_defaults;
@@ -133,7 +132,7 @@ mod tests {
 
     #[test]
     fn script_for_users_has_the_same_switch_rules_as_the_command() {
-        let script = include_str!("../../examples/migrate/switch.sql");
+        let script = include_str!("../../../examples/migrate/switch.sql");
         let (_comment, rules) = SWITCH_RULES.split_once("\n\n").unwrap();
 
         assert!(script.contains(rules));

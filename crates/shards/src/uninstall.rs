@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::postgres::decide::range_size::WIDE_RANGE_IDS;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::{End, Shard, currval, each};
-use crate::postgres::sql;
-use crate::postgres::state::keys::Source;
-use crate::postgres::state::survey::Survey;
+use crate::decide::range_size::WIDE_RANGE_IDS;
+use crate::error::{Error, Finding};
+use crate::shard::{End, Shard, currval, each};
+use crate::sql;
+use crate::state::keys::Source;
+use crate::state::survey::Survey;
 
 /// The number of sequences that one transaction drops.
 const SEQUENCES_PER_TRANSACTION: usize = 500;
@@ -24,7 +24,7 @@ const TOKEN_NAMES: &str = "SELECT to_json(option_value)
     WHERE srvname = 'highwater' AND option_name = 'user'";
 
 /// Fails if a key or another object of a shard still needs what the command removes.
-pub(crate) async fn require_unused(shards: &[Shard], surveys: &[Survey]) -> Result<(), Error> {
+pub async fn require_unused(shards: &[Shard], surveys: &[Survey]) -> Result<(), Error> {
     let obstacles = each(shards.iter().zip(surveys), async |(shard, survey)| {
         let mut obstacles = unfinished_keys(survey);
         // The defaults of those keys would only appear again.
@@ -59,7 +59,7 @@ fn unfinished_keys(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Returns a warning for each shard with a range that inserts may use up, because nothing will renew it.
-pub(crate) fn narrow_ranges(surveys: &[Survey]) -> Vec<Finding> {
+pub fn narrow_ranges(surveys: &[Survey]) -> Vec<Finding> {
     let warning = |survey: &Survey| {
         let ranges = survey
             .native_keys()
@@ -77,7 +77,7 @@ pub(crate) fn narrow_ranges(surveys: &[Survey]) -> Vec<Finding> {
 }
 
 /// Uninstalls each shard. Returns the names of the tokens that they had.
-pub(crate) async fn run(shards: &[Shard], surveys: &[Survey]) -> Result<BTreeSet<String>, Error> {
+pub async fn run(shards: &[Shard], surveys: &[Survey]) -> Result<BTreeSet<String>, Error> {
     let tokens = each(shards.iter().zip(surveys), async |(shard, survey)| {
         let tokens: Vec<String> = shard.read(TOKEN_NAMES).await?;
         let unlink = format!("{}; {DROP_FUNCTION}", sql::UNLINK);

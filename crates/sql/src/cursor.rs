@@ -51,7 +51,7 @@ pub fn regclass(text: &str) -> Option<String> {
 #[derive(Debug, Clone, Copy)]
 pub struct Cursor<'a> {
     source: &'a str,
-    pub(super) dialect: Dialect,
+    dialect: Dialect,
     rest: &'a [Spanned<'a>],
 }
 
@@ -64,6 +64,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
+    /// Returns whether every token is consumed.
     #[must_use]
     pub fn is_done(&self) -> bool {
         self.rest.is_empty()
@@ -148,8 +149,14 @@ impl<'a> Cursor<'a> {
         Some(name)
     }
 
+    /// Returns the dialect of the statement.
+    #[must_use]
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
     /// Consumes a sum of integer literals, as in the connection test `SELECT 1+1`.
-    pub(crate) fn sum(&mut self) -> Option<i128> {
+    pub fn sum(&mut self) -> Option<i128> {
         let mut ahead = *self;
         let mut sum = ahead.integer()?;
         while ahead.eat("+") {
@@ -175,10 +182,10 @@ impl<'a> Cursor<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frontend::sql::Tokens;
+    use crate::Tokens;
 
     fn name(text: &str, dialect: Dialect) -> Option<String> {
-        let tokens = Tokens::new(text, dialect).unwrap();
+        let tokens = Tokens::parse(text, dialect).unwrap();
         tokens.statements().next().unwrap().object_name()
     }
 
@@ -203,7 +210,7 @@ mod tests {
 
     #[test]
     fn partial_match_consumes_nothing() {
-        let tokens = Tokens::new("IF NOT x", Dialect::Mysql).unwrap();
+        let tokens = Tokens::parse("IF NOT x", Dialect::Mysql).unwrap();
         let mut cursor = tokens.statements().next().unwrap();
 
         assert!(!cursor.eat("if not exists"));

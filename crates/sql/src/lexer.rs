@@ -1,14 +1,13 @@
 //! Splits SQL text into tokens and statements. It drops whitespace and comments.
 
-use highwater_common::wire::ProblemCode;
-
 use super::Cursor;
-use crate::frontend::session::Failure;
 
 /// The rules for quotes, comments and parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
+    /// MySQL and MariaDB.
     Mysql,
+    /// PostgreSQL.
     Postgres,
 }
 
@@ -41,14 +40,6 @@ pub struct Tokens<'a> {
 }
 
 impl<'a> Tokens<'a> {
-    /// Tokenizes a client's text like [`Self::parse`].
-    pub(crate) fn new(text: &'a str, dialect: Dialect) -> Result<Self, Failure> {
-        Self::parse(text, dialect).ok_or_else(|| {
-            let detail = "syntax error: an unclosed quote or comment, or an invalid parameter";
-            Failure::new(ProblemCode::InvalidQuery, detail, "correct the statement")
-        })
-    }
-
     /// Returns `None` if a quote or a comment is not closed, or if a parameter's number is invalid.
     #[must_use]
     pub fn parse(text: &'a str, dialect: Dialect) -> Option<Self> {
@@ -219,7 +210,7 @@ mod tests {
     use super::*;
 
     fn tokens(text: &str, dialect: Dialect) -> Vec<Token<'_>> {
-        let tokens = Tokens::new(text, dialect).unwrap().tokens;
+        let tokens = Tokens::parse(text, dialect).unwrap().tokens;
         tokens.into_iter().map(|(token, _)| token).collect()
     }
 
@@ -269,14 +260,14 @@ mod tests {
     fn unclosed_quotes_and_comments_are_errors() {
         for dialect in [Dialect::Mysql, Dialect::Postgres] {
             for unclosed in ["'a", "\"a", "/* a", "/*! a"] {
-                assert!(Tokens::new(unclosed, dialect).is_err(), "{unclosed}");
+                assert!(Tokens::parse(unclosed, dialect).is_none(), "{unclosed}");
             }
         }
     }
 
     #[test]
     fn semicolon_in_a_string_does_not_end_the_statement() {
-        let tokens = Tokens::new("set a = ';';; select 1;", Dialect::Postgres).unwrap();
+        let tokens = Tokens::parse("set a = ';';; select 1;", Dialect::Postgres).unwrap();
 
         let statements: Vec<&str> = tokens.statements().map(|cursor| cursor.text()).collect();
         assert_eq!(statements, ["set a = ';'", "select 1"]);

@@ -1,5 +1,5 @@
-//! Checks the import rules inside the server crate, the client crate and the root package. Cargo
-//! enforces the order of the crates.
+//! Checks the import rules inside the root package and the crates of the server, the client and the
+//! shards. Cargo enforces the order of the crates.
 //!
 //! Files are read as tokens, so comments and strings are ignored. Test code, `lib.rs` and `main.rs`
 //! may import anything.
@@ -114,22 +114,26 @@ history                | ::highwater_history                |
 harness                | ::highwater_harness                |
 server::cross_site     | ::highwater_server::cross_site     |
 server::agent_requests | ::highwater_server::agent_requests |
-server::sql            | ::highwater_server::sql            |
 server                 | ::highwater_server                 |
+import                 | ::highwater_import                 |
+shards                 | ::highwater_shards                 |
 agent                  | agent                              | server::cross_site server::agent_requests
 bench                  | bench                              | history
-marks                  | marks                              | server::sql
-import                 | import                             | marks
-postgres::base         | postgres::connection postgres::error postgres::sql |
-postgres::state        | postgres::state                    | postgres::base
-postgres::decide       | postgres::decide                   | import postgres::base postgres::state
-postgres::shard        | postgres::shard                    | postgres::base postgres::state postgres::decide
-postgres::read         | postgres::read                     | import postgres::base postgres::state postgres::decide postgres::shard
-postgres::plan         | postgres::plan                     | import postgres::base postgres::state postgres::decide postgres::shard postgres::read
-postgres::apply        | postgres::apply                    | import postgres::base postgres::state postgres::decide postgres::shard postgres::read postgres::plan
-postgres               | postgres                           | postgres::base postgres::state postgres::decide postgres::shard postgres::read postgres::plan
-cli                    | cli                                | history harness server agent bench marks import postgres
-public_api             | chaos client fuzzing history wire  | history harness server marks
+cli                    | cli                                | history harness server agent bench import shards
+public_api             | chaos client fuzzing history wire  | history harness server import
+";
+
+/// The layers of the shards' crate, lowest first.
+const SHARDS: &str = "
+import   | ::highwater_import     |
+base     | connection error sql   |
+state    | state                  | base
+decide   | decide                 | import base state
+shard    | shard                  | base state decide
+read     | read                   | import base state decide shard
+plan     | plan                   | import base state decide shard read
+apply    | apply                  | import base state decide shard read plan
+commands | check detach uninstall | base state decide shard read plan
 ";
 
 struct Layers {
@@ -256,6 +260,11 @@ fn store_modules_import_only_allowed_layers() {
 #[test]
 fn client_modules_import_only_allowed_layers() {
     assert_obeys(CLIENT, "crates/client/src/");
+}
+
+#[test]
+fn shard_modules_import_only_allowed_layers() {
+    assert_obeys(SHARDS, "crates/shards/src/");
 }
 
 #[test]

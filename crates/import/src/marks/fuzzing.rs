@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use highwater_server::sql::Dialect;
+use highwater_sql::Dialect;
 
 use super::{List, Purpose, dump};
 
@@ -16,7 +16,7 @@ impl Read for Trickle<'_> {
 }
 
 /// Reads the bytes as a file, and as the values of a row.
-pub(crate) fn marks(bytes: &[u8]) {
+pub fn marks(bytes: &[u8]) {
     file(bytes);
     if let Some((id, data)) = bytes.split_first_chunk() {
         rows(u64::from_le_bytes(*id), data);
@@ -90,4 +90,15 @@ pub(super) fn escape(data: &[u8], escapes: &[(u8, &str)]) -> Vec<u8> {
         None => vec![*byte],
     };
     data.iter().flat_map(escaped).collect()
+}
+
+#[test]
+fn target_passes_on_its_corpus() {
+    let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/corpus/marks");
+    let files: Vec<_> = std::fs::read_dir(corpus).unwrap().collect();
+
+    assert!(files.len() >= 3);
+    for file in files {
+        marks(&std::fs::read(file.unwrap().path()).unwrap());
+    }
 }

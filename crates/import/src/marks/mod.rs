@@ -9,10 +9,10 @@
 
 mod columns;
 mod counter;
-pub(crate) mod dump;
+pub mod dump;
 mod entry;
 #[cfg(any(fuzzing, test))]
-pub(crate) mod fuzzing;
+pub mod fuzzing;
 mod json;
 mod layout;
 mod lines;
@@ -31,7 +31,7 @@ use highwater_common::wire::{CreateBody, ImportBody, Number, SequenceBody};
 
 use self::counter::{Counter, Unusable};
 use self::entry::{Cell, Entry};
-pub(crate) use self::report::ListError;
+pub use self::report::ListError;
 use self::report::{Problem, Report, Warning};
 use self::systems::{MissingValue, System};
 
@@ -47,13 +47,13 @@ const INVALID_TEXT: char = char::REPLACEMENT_CHARACTER;
 
 /// The value of `at_least` for a sequence without a mark. A missing value is an error instead,
 /// because a failed export can cause it.
-pub(crate) const UNUSED: &str = "unused";
+pub const UNUSED: &str = "unused";
 
 /// A file name and line number, such as `marks.csv:7`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Location {
-    pub(crate) file: Arc<str>,
-    pub(crate) line: usize,
+pub struct Location {
+    pub file: Arc<str>,
+    pub line: usize,
 }
 
 impl fmt::Display for Location {
@@ -64,29 +64,29 @@ impl fmt::Display for Location {
 
 /// One entry of a list.
 #[derive(Debug, Clone)]
-pub(crate) struct Mark {
-    pub(crate) location: Location,
-    pub(crate) sequence: SequenceName,
+pub struct Mark {
+    pub location: Location,
+    pub sequence: SequenceName,
     /// The mark, or `None` if the entry has only settings.
-    pub(crate) value: Option<Number>,
+    pub value: Option<Number>,
     /// The part of the mark that only covers the digits that a spreadsheet may have dropped.
     pub(crate) rounding_allowance: u64,
     /// The settings that the entry specifies. A column type has become `max_value`.
     pub(crate) settings: CreateBody,
-    pub(crate) origin: Origin,
+    pub origin: Origin,
     /// Present in an export of Highwater, except for a counter that moves to another cluster.
     pub(crate) state: Option<SequenceState>,
 }
 
 /// Whether a sequence grants ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SequenceState {
+pub enum SequenceState {
     Active,
     Retired,
 }
 
 impl SequenceState {
-    pub(crate) fn of(sequence: &SequenceBody) -> Self {
+    pub fn of(sequence: &SequenceBody) -> Self {
         if sequence.retired {
             Self::Retired
         } else {
@@ -95,7 +95,7 @@ impl SequenceState {
     }
 
     /// Returns the value of the column `highwater_state`.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Self::Active => "active",
             Self::Retired => "retired",
@@ -114,7 +114,7 @@ impl Mark {
     }
 
     /// Returns whether the entry can advance a sequence, but is not enough to create one.
-    pub(crate) fn lacks_definition(&self) -> bool {
+    pub fn lacks_definition(&self) -> bool {
         matches!(
             self.origin,
             Origin::LastValue | Origin::NextValue | Origin::TableWithRow { .. }
@@ -130,12 +130,12 @@ impl Mark {
     }
 
     /// Returns the mark in the form that the list used, or 0 if there is none.
-    pub(crate) fn number(&self) -> Number {
+    pub fn number(&self) -> Number {
         self.value.unwrap_or_else(|| 0_u64.into())
     }
 
     /// Returns the mark, or 0 if there is none. Validation guarantees that it fits in 64 bits.
-    pub(crate) fn at_least(&self) -> u64 {
+    pub fn at_least(&self) -> u64 {
         self.number().get().unwrap_or(u64::MAX)
     }
 
@@ -164,7 +164,7 @@ impl Mark {
     }
 
     /// Returns whether the sequence continues with the value that its source would return next.
-    pub(crate) fn follows_source(&self) -> bool {
+    pub fn follows_source(&self) -> bool {
         match self.origin {
             Origin::List => self.is_export(),
             Origin::Counter => self.settings.increment.is_some(),
@@ -175,7 +175,7 @@ impl Mark {
 
     /// Returns the name and the floor for a restore. `settings` looks up a sequence in the backup,
     /// which supplies the increment that a last value lacks.
-    pub(crate) fn into_floor(
+    pub fn into_floor(
         mut self,
         settings: impl Fn(&SequenceName) -> Option<Settings>,
     ) -> (SequenceName, u64) {
@@ -190,7 +190,7 @@ impl Mark {
 
 /// Where an entry's mark and settings come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
+pub enum Origin {
     /// The user wrote them, so an existing sequence must have every setting.
     List,
     /// They are derived from another system's counter.
@@ -208,7 +208,7 @@ pub(crate) enum Origin {
 
 /// What a list is read for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub enum Purpose {
     /// Marks with optional settings. A table needs a header row.
     Marks,
     /// Floors of a restore. Settings are ignored, and the header row is optional.
@@ -224,7 +224,8 @@ enum Format {
 }
 
 /// Collects the entries, errors and warnings of one file.
-pub(crate) struct List<'a> {
+#[derive(Debug)]
+pub struct List<'a> {
     file: Arc<str>,
     purpose: Purpose,
     format: Format,
@@ -233,7 +234,7 @@ pub(crate) struct List<'a> {
     /// The number of entries of earlier files.
     earlier: usize,
     /// The names of the counters to leave out.
-    pub(crate) skip: &'a [String],
+    pub skip: &'a [String],
     /// The number of entries that `marks` may hold.
     entries_max: usize,
     report: Report,
@@ -241,7 +242,7 @@ pub(crate) struct List<'a> {
 
 impl List<'_> {
     /// Creates the list of one file. `marks` holds the entries of earlier files.
-    pub(crate) fn new(file: &str, purpose: Purpose, marks: Vec<Mark>) -> Self {
+    pub fn new(file: &str, purpose: Purpose, marks: Vec<Mark>) -> Self {
         Self {
             file: file.into(),
             purpose,
@@ -255,7 +256,7 @@ impl List<'_> {
     }
 
     /// Reads a table or JSON, and finishes the list.
-    pub(crate) fn parse(mut self, text: &str) -> Result<(Vec<Mark>, Vec<String>), ListError> {
+    pub fn parse(mut self, text: &str) -> Result<(Vec<Mark>, Vec<String>), ListError> {
         let text = text.trim_start_matches('\u{feff}');
         match text.trim_start().chars().next() {
             Some('[') => json::read_array(text, &mut self),
@@ -266,7 +267,7 @@ impl List<'_> {
     }
 
     /// Returns the entries and the warnings, or the first error.
-    pub(crate) fn finish(mut self) -> Result<(Vec<Mark>, Vec<String>), ListError> {
+    pub fn finish(mut self) -> Result<(Vec<Mark>, Vec<String>), ListError> {
         let subject = match self.purpose {
             Purpose::Marks => "marks",
             Purpose::Floors => "floors",

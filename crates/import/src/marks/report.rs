@@ -19,10 +19,10 @@ const EXCERPT_CHARS_MAX: usize = 60;
 /// The rejection of a file: the problem with its location, the cause and the fix.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {why}; {fix}")]
-pub(crate) struct ListError {
-    pub(crate) what: String,
-    pub(crate) why: String,
-    pub(crate) fix: String,
+pub struct ListError {
+    pub what: String,
+    pub why: String,
+    pub fix: String,
 }
 
 impl ListError {

@@ -20,4 +20,4 @@ pub(crate) mod postgres;
 pub(crate) mod redis;
 pub(crate) mod segment;
 pub(crate) mod session;
-pub mod sql;
+mod sql;

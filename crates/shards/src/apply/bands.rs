@@ -3,13 +3,13 @@
 //! A shard gets another band only after its keys are converted. Until then, a sequence could enter
 //! the band in which that of another shard already counts.
 
-use crate::postgres::apply::setup;
-use crate::postgres::error::Error;
-use crate::postgres::plan::{Options, Plan};
-use crate::postgres::shard::locks::Ddl;
-use crate::postgres::shard::{End, Shard, each};
-use crate::postgres::sql::identifier;
-use crate::postgres::state::keys::Key;
+use crate::apply::setup;
+use crate::error::Error;
+use crate::plan::{Options, Plan};
+use crate::shard::locks::Ddl;
+use crate::shard::{End, Shard, each};
+use crate::sql::identifier;
+use crate::state::keys::Key;
 
 const UNUSED_TRIGGERS: &str =
     "SELECT json_build_array(relation, trigger_name) FROM highwater.unused_band_triggers()";

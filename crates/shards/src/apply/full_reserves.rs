@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::sequence::SequenceName;
 
-use crate::postgres::error::Error;
-use crate::postgres::plan::Plan;
-use crate::postgres::plan::preview::Action;
-use crate::postgres::shard::{Shard, buffer, each};
-use crate::postgres::state::database::ShardId;
+use crate::error::Error;
+use crate::plan::Plan;
+use crate::plan::preview::Action;
+use crate::shard::{Shard, buffer, each};
+use crate::state::database::ShardId;
 
 /// The names of each shard's full reserves, among those of the sequences that need no change.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //! Each change stores its amendment in its own transaction, so an interrupted run loses none. The last
 //! change stores the whole record instead.
 
-use crate::postgres::state::record::{Amendment, AmendmentPage, SequenceRecord};
+use crate::state::record::{Amendment, AmendmentPage, SequenceRecord};
 
 /// The number of amendments in one function. Each change rewrites its page, and the last change locks
 /// all pages to drop them.

@@ -23,20 +23,20 @@ use std::collections::BTreeMap;
 use highwater_client::{Client, Run};
 use highwater_common::sequence::SequenceName;
 
-use crate::postgres::apply::full_reserves::FullReserves;
-use crate::postgres::apply::sequence::Conversion;
-use crate::postgres::decide::decision::{Decision, PlannedSequence, Supply};
-use crate::postgres::decide::group::Part;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::plan::preview::Action;
-use crate::postgres::plan::{LastStep, Options, Plan};
-use crate::postgres::shard::link::Linker;
-use crate::postgres::shard::roles::Tables;
-use crate::postgres::shard::{End, Shard, each};
+use crate::apply::full_reserves::FullReserves;
+use crate::apply::sequence::Conversion;
+use crate::decide::decision::{Decision, PlannedSequence, Supply};
+use crate::decide::group::Part;
+use crate::error::{Error, Finding};
+use crate::plan::preview::Action;
+use crate::plan::{LastStep, Options, Plan};
+use crate::shard::link::Linker;
+use crate::shard::roles::Tables;
+use crate::shard::{End, Shard, each};
 
 /// An event for the operator.
 #[derive(Debug)]
-pub(crate) enum Progress<'a> {
+pub enum Progress<'a> {
     Recovering,
     Linking,
     Rehearsing,
@@ -50,7 +50,7 @@ pub(crate) enum Progress<'a> {
 }
 
 /// Applies the plan, and updates its preview with the actual first ids and the findings.
-pub(crate) async fn run(
+pub async fn run(
     plan: &mut Plan<'_>,
     client: &Client,
     options: &Options,

@@ -13,19 +13,19 @@ use highwater_client::{Client, Consistency, Run};
 use highwater_common::sequence::SequenceName;
 use serde_json::json;
 
-use crate::import::existing::value;
-use crate::postgres::apply::journal::Journal;
-use crate::postgres::decide::decision::Decision;
-use crate::postgres::decide::group::{Local, Part};
-use crate::postgres::decide::ranges::{self, Ranges};
-use crate::postgres::decide::restoration::Restoration;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::plan::Options;
-use crate::postgres::shard::locks::Ddl;
-use crate::postgres::shard::{End, Shard};
-use crate::postgres::sql::literal;
-use crate::postgres::state::keys::{Key, LocalSequence};
-use crate::postgres::state::record::{Amendment, LocalRecord, NativeRange, SequenceRecord};
+use crate::apply::journal::Journal;
+use crate::decide::decision::Decision;
+use crate::decide::group::{Local, Part};
+use crate::decide::ranges::{self, Ranges};
+use crate::decide::restoration::Restoration;
+use crate::error::{Error, Finding};
+use crate::plan::Options;
+use crate::shard::locks::Ddl;
+use crate::shard::{End, Shard};
+use crate::sql::literal;
+use crate::state::keys::{Key, LocalSequence};
+use crate::state::record::{Amendment, LocalRecord, NativeRange, SequenceRecord};
+use highwater_import::existing::value;
 
 /// The number of times that other grants may take most of a range before the command gets it.
 const ADVANCE_ATTEMPTS: usize = 5;

@@ -1,11 +1,11 @@
 //! Chooses the name and the settings of a sequence that converted keys get back.
 
-use crate::postgres::decide::decision::Decision;
-use crate::postgres::decide::restoration::Restoration;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::Shard;
-use crate::postgres::sql::{identifier, literal};
-use crate::postgres::state::keys::{Key, LocalSequence};
+use crate::decide::decision::Decision;
+use crate::decide::restoration::Restoration;
+use crate::error::{Error, Finding};
+use crate::shard::Shard;
+use crate::sql::{identifier, literal};
+use crate::state::keys::{Key, LocalSequence};
 
 /// The longest identifier of PostgreSQL, in bytes.
 const IDENTIFIER_LENGTH_MAX: usize = 63;

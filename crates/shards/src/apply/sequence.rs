@@ -22,21 +22,21 @@ use highwater_client::{Client, Run};
 use tokio::time::sleep;
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::apply::full_reserves::FullReserves;
-use crate::postgres::apply::journal::Journal;
-use crate::postgres::apply::native::{self, Assignment};
-use crate::postgres::decide::decision::{Change, Decision, PlannedSequence, granted_id};
-use crate::postgres::decide::group::Part;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::plan::Options;
-use crate::postgres::read::sequences;
-use crate::postgres::shard::buffer;
-use crate::postgres::shard::locks::Ddl;
-use crate::postgres::shard::{End, Shard, each, parts_of};
-use crate::postgres::sql::{self, identifier, literal};
-use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::keys::{Key, LocalSequence};
-use crate::postgres::state::record::{Amendment, LocalRecord, NativeRange, SequenceRecord};
+use crate::apply::full_reserves::FullReserves;
+use crate::apply::journal::Journal;
+use crate::apply::native::{self, Assignment};
+use crate::decide::decision::{Change, Decision, PlannedSequence, granted_id};
+use crate::decide::group::Part;
+use crate::error::{Error, Finding};
+use crate::plan::Options;
+use crate::read::sequences;
+use crate::shard::buffer;
+use crate::shard::locks::Ddl;
+use crate::shard::{End, Shard, each, parts_of};
+use crate::sql::{self, identifier, literal};
+use crate::state::buffer::Mode;
+use crate::state::keys::{Key, LocalSequence};
+use crate::state::record::{Amendment, LocalRecord, NativeRange, SequenceRecord};
 
 /// The number of times that a shard tries to fill a buffer. Each attempt uses the next node.
 const FILL_ATTEMPTS: usize = 3;

@@ -1,20 +1,20 @@
 //! Installs what all sequences of a shard need: the routines, the link, the grants, the guard and
 //! the buffers.
 
-use crate::postgres::apply::bands;
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::plan::comparison::StaleCap;
-use crate::postgres::plan::other_changes::schemas_with_buffers;
-use crate::postgres::plan::{Options, Plan};
-use crate::postgres::read::installation;
-use crate::postgres::shard::link::Linker;
-use crate::postgres::shard::locks::Ddl;
-use crate::postgres::shard::roles::Tables;
-use crate::postgres::shard::{End, Shard, Transaction, buffer, currval, each};
-use crate::postgres::sql::{self, RELEASE};
-use crate::postgres::state::record::ShardRecord;
-use crate::postgres::state::survey::Survey;
+use crate::apply::bands;
+use crate::decide::decision::PlannedSequence;
+use crate::error::{Error, Finding};
+use crate::plan::comparison::StaleCap;
+use crate::plan::other_changes::schemas_with_buffers;
+use crate::plan::{Options, Plan};
+use crate::read::installation;
+use crate::shard::link::Linker;
+use crate::shard::locks::Ddl;
+use crate::shard::roles::Tables;
+use crate::shard::{End, Shard, Transaction, buffer, currval, each};
+use crate::sql::{self, RELEASE};
+use crate::state::record::ShardRecord;
+use crate::state::survey::Survey;
 
 /// The number of buffers that one transaction creates. It locks each of their registers, and it
 /// rewrites the settings of all buffers.

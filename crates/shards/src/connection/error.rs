@@ -12,7 +12,7 @@ use super::{Address, Host, Passwords};
 
 /// An error in an address, or in a variable or file that it uses. No server was contacted.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AddressError {
+pub enum AddressError {
     #[error("{0}")]
     Syntax(&'static str),
     #[error("unknown connection option {0:?}: correct or remove it")]
@@ -71,7 +71,7 @@ impl AddressError {
 /// A failure to connect to any host of an address. Nothing was changed.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
-pub(crate) struct ConnectError {
+pub struct ConnectError {
     message: String,
     is_denied: bool,
 }
@@ -93,7 +93,7 @@ impl ConnectError {
     }
 
     /// Returns whether authentication failed, or the role may not connect.
-    pub(crate) fn is_denied(&self) -> bool {
+    pub fn is_denied(&self) -> bool {
         self.is_denied
     }
 }

@@ -29,7 +29,7 @@ use tls::Tls;
 
 /// The location of a database, with the credentials and options for connecting to it.
 #[derive(Clone)]
-pub(crate) struct Address {
+pub struct Address {
     hosts: Vec<Host>,
     session: Session,
     passwords: Passwords,
@@ -40,7 +40,7 @@ impl Address {
     /// Parses a URL, a `key=value` string or a database name, and reads the files that it needs.
     ///
     /// The text takes precedence over the service file, and that over the `PG*` variables.
-    pub(crate) fn parse(text: &str) -> Result<Self, AddressError> {
+    pub fn parse(text: &str) -> Result<Self, AddressError> {
         Self::parse_in(text, &Environment::of_process())
     }
 

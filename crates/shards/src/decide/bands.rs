@@ -9,14 +9,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::decide::peers::Peers;
-use crate::postgres::decide::rules::CONVERT_HINT;
-use crate::postgres::error::Finding;
-use crate::postgres::state::database::{Database, ShardId};
-use crate::postgres::state::keys::{Key, LocalSequence};
-use crate::postgres::state::record::SharedSettings;
-use crate::postgres::state::survey::Survey;
+use crate::decide::decision::PlannedSequence;
+use crate::decide::peers::Peers;
+use crate::decide::rules::CONVERT_HINT;
+use crate::error::Finding;
+use crate::state::database::{Database, ShardId};
+use crate::state::keys::{Key, LocalSequence};
+use crate::state::record::SharedSettings;
+use crate::state::survey::Survey;
 
 /// The ids that the bands divide. Lower ids are for the rows of a migration.
 const BAND_IDS: Range<u64> = 100_000..1_000_000;

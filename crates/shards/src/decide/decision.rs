@@ -10,25 +10,25 @@ use highwater_common::sequence::Settings;
 use highwater_common::wire::{ImportBody, SequenceBody};
 use serde::Serialize;
 
-use crate::import::existing::value;
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::group::{Group, Part, Scope};
-use crate::postgres::decide::margin::{Conflict, Limits, Series, Usage};
-use crate::postgres::decide::max_lease;
-use crate::postgres::decide::ranges::Ranges;
-use crate::postgres::decide::reading::Reading;
-use crate::postgres::decide::rules;
-use crate::postgres::decide::unused::Holder;
-use crate::postgres::error::Finding;
-use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::keys::{Key, LocalSequence};
-use crate::postgres::state::record::SharedSettings;
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::group::{Group, Part, Scope};
+use crate::decide::margin::{Conflict, Limits, Series, Usage};
+use crate::decide::max_lease;
+use crate::decide::ranges::Ranges;
+use crate::decide::reading::Reading;
+use crate::decide::rules;
+use crate::decide::unused::Holder;
+use crate::error::Finding;
+use crate::state::buffer::Mode;
+use crate::state::keys::{Key, LocalSequence};
+use crate::state::record::SharedSettings;
+use crate::state::survey::Survey;
+use highwater_import::existing::value;
 
 /// The change to a sequence in the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Change {
+pub enum Change {
     Create,
     /// The cluster has lost the sequence.
     Recreate,

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::sequence::SequenceName;
 
-use crate::import::existing::Existing;
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::margin::CounterId;
-use crate::postgres::decide::naming::Names;
-use crate::postgres::decide::rules::{self, SKIP_TABLE_HINT};
-use crate::postgres::error::Finding;
-use crate::postgres::state::buffer::Buffer;
-use crate::postgres::state::database::Database;
-use crate::postgres::state::keys::{Binding, Key, KeyPath, LocalSequence, Reference, Source};
-use crate::postgres::state::record::{NativeRange, SequenceRecord};
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::margin::CounterId;
+use crate::decide::naming::Names;
+use crate::decide::rules::{self, SKIP_TABLE_HINT};
+use crate::error::Finding;
+use crate::state::buffer::Buffer;
+use crate::state::database::Database;
+use crate::state::keys::{Binding, Key, KeyPath, LocalSequence, Reference, Source};
+use crate::state::record::{NativeRange, SequenceRecord};
+use crate::state::survey::Survey;
+use highwater_import::existing::Existing;
 
 /// The highest id that PostgreSQL can store in an integer column.
 const BIGINT_MAX: u64 = i64::MAX.unsigned_abs();

@@ -12,9 +12,9 @@ use std::num::NonZeroU64;
 use highwater_common::sequence::{NUMBER_SAFE_MAX, Settings};
 use serde::Deserialize;
 
-use crate::import::margin::largest_size;
-use crate::postgres::state::database::ShardId;
-use crate::postgres::state::keys::LocalSequence;
+use crate::state::database::ShardId;
+use crate::state::keys::LocalSequence;
+use highwater_import::margin::largest_size;
 
 const DEFAULT_MARGIN: u64 = 1_000_000;
 /// The default margin is at most this fraction of the largest one, so 10% of the remaining ids.

@@ -5,8 +5,8 @@
 
 use highwater_common::sequence::Settings;
 
-use crate::postgres::decide::group::{Group, INTEGER_MAX};
-use crate::postgres::state::record::SharedSettings;
+use crate::decide::group::{Group, INTEGER_MAX};
+use crate::state::record::SharedSettings;
 
 /// The value for a wide key, and for every key before release 0.9.0. One lease fills a reserve, so this
 /// covers 15 minutes of 80,000 inserts per second.

@@ -5,13 +5,13 @@
 //! changes with the help of the other modules.
 
 pub(crate) mod bands;
-pub(crate) mod decision;
+pub mod decision;
 pub(crate) mod group;
 pub(crate) mod margin;
 mod max_lease;
 pub(crate) mod naming;
 pub(crate) mod overlap;
-pub(crate) mod peers;
+pub mod peers;
 mod prefix;
 pub(crate) mod range_size;
 pub(crate) mod ranges;
@@ -19,7 +19,7 @@ pub(crate) mod reading;
 pub(crate) mod recovery;
 pub(crate) mod restoration;
 pub(crate) mod rules;
-pub(crate) mod selection;
+pub mod selection;
 pub(crate) mod setting;
 #[cfg(test)]
 mod tests;
@@ -29,34 +29,34 @@ use std::num::NonZeroU64;
 
 use highwater_common::sequence::SequenceName;
 
-use crate::postgres::decide::selection::Selection;
-use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::survey::Survey;
+use crate::decide::selection::Selection;
+use crate::state::buffer::Mode;
+use crate::state::survey::Survey;
 
 /// The operator's choices about the state of the shards. Without any, they keep their state.
 #[derive(Debug, Default)]
-pub(crate) struct Wanted {
-    pub(crate) selection: Selection,
+pub struct Wanted {
+    pub selection: Selection,
     /// The one sequence for all selected tables.
-    pub(crate) sequence: Option<SequenceName>,
+    pub sequence: Option<SequenceName>,
     /// The start of the names of new sequences. `None` keeps that of the previous run.
-    pub(crate) prefix: Option<String>,
+    pub prefix: Option<String>,
     /// Whether the keys may change a sequence that only other databases use.
-    pub(crate) joins: bool,
+    pub joins: bool,
     /// `None` keeps the setting of a converted key.
-    pub(crate) mode: Option<Mode>,
+    pub mode: Option<Mode>,
     /// `None` chooses the default, which is 0 for the recovery of a buffer or a native range.
-    pub(crate) margin: Option<NonZeroU64>,
+    pub margin: Option<NonZeroU64>,
     /// Whether the operator has passed `--margin`, even if it is 0.
-    pub(crate) has_stated_margin: bool,
+    pub has_stated_margin: bool,
     /// The number of ids in a native range. `None` keeps the previous choice.
-    pub(crate) range_size: Option<NonZeroU64>,
+    pub range_size: Option<NonZeroU64>,
     /// Whether each native sequence gets a new range, even without a defect.
-    pub(crate) renews: bool,
+    pub renews: bool,
     /// The addresses of recorded shards that are gone.
-    pub(crate) forgotten: Vec<String>,
+    pub forgotten: Vec<String>,
     /// Whether the operator has declared that no shard exists besides the listed ones.
-    pub(crate) forgets_unlisted: bool,
+    pub forgets_unlisted: bool,
 }
 
 impl Wanted {

@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::sequence::SequenceName;
 
-use crate::import::existing::Existing;
-use crate::postgres::error::Finding;
-use crate::postgres::state::keys::{Key, LocalSequence};
-use crate::postgres::state::names;
+use crate::error::Finding;
+use crate::state::keys::{Key, LocalSequence};
+use crate::state::names;
+use highwater_import::existing::Existing;
 
 /// The names that keys have so far.
 #[derive(Debug, Default)]

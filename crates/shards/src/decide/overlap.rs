@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use crate::postgres::decide::group::{Local, Part};
-use crate::postgres::state::keys::Key;
-use crate::postgres::state::survey::Survey;
+use crate::decide::group::{Local, Part};
+use crate::state::keys::Key;
+use crate::state::survey::Survey;
 
 /// The number of ids in a sample.
 pub(crate) const SAMPLED_IDS: usize = 1_000;

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use highwater_common::shell;
 
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::rules::{CONVERT_HINT, STAGING};
-use crate::postgres::error::Finding;
-use crate::postgres::state::database::{Database, ShardId};
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::rules::{CONVERT_HINT, STAGING};
+use crate::error::Finding;
+use crate::state::database::{Database, ShardId};
+use crate::state::survey::Survey;
 
 /// The argument of `--forget` that stands for all shards that are not listed. No address has this form.
-pub(crate) const UNLISTED: &str = "unlisted";
+pub const UNLISTED: &str = "unlisted";
 
 /// The listed shards, and the shards that they have recorded.
 #[derive(Debug)]

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::group::{Group, Local, Part, Scope};
-use crate::postgres::decide::rules::STAGING;
-use crate::postgres::error::Finding;
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::group::{Group, Local, Part, Scope};
+use crate::decide::rules::STAGING;
+use crate::error::Finding;
+use crate::state::survey::Survey;
 
 /// Returns the prefix of the previous run.
 pub(super) fn recorded(surveys: &[Survey]) -> &str {

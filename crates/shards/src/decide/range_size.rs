@@ -10,11 +10,11 @@ use std::num::NonZeroU64;
 
 use highwater_common::sequence::NUMBER_SAFE_MAX;
 
-use crate::postgres::decide::group::{Group, INTEGER_MAX, Part};
-use crate::postgres::decide::margin::{CounterId, Limits};
-use crate::postgres::decide::ranges::Defect;
-use crate::postgres::error::Finding;
-use crate::postgres::state::keys::Reference;
+use crate::decide::group::{Group, INTEGER_MAX, Part};
+use crate::decide::margin::{CounterId, Limits};
+use crate::decide::ranges::Defect;
+use crate::error::Finding;
+use crate::state::keys::Reference;
 
 /// The size of a range for a wide key. The default maximum has room for 9,000 of them.
 pub(crate) const WIDE_RANGE_IDS: u64 = 1_000_000_000_000;

@@ -9,18 +9,18 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::group::{Group, Local, Part};
-use crate::postgres::decide::margin::{Counter, CounterId, Limits};
-use crate::postgres::decide::peers;
-use crate::postgres::decide::range_size::Sizes;
-use crate::postgres::decide::reading::Reading;
-use crate::postgres::decide::unused::{self, Holder, Taken};
-use crate::postgres::error::{Finding, Risk};
-use crate::postgres::state::database::{Database, ShardId};
-use crate::postgres::state::keys::{LocalSequence, Reference};
-use crate::postgres::state::record::NativeRange;
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::group::{Group, Local, Part};
+use crate::decide::margin::{Counter, CounterId, Limits};
+use crate::decide::peers;
+use crate::decide::range_size::Sizes;
+use crate::decide::reading::Reading;
+use crate::decide::unused::{self, Holder, Taken};
+use crate::error::{Finding, Risk};
+use crate::state::database::{Database, ShardId};
+use crate::state::keys::{LocalSequence, Reference};
+use crate::state::record::NativeRange;
+use crate::state::survey::Survey;
 
 /// A range is renewed once less than this fraction of it is left.
 const RENEWAL_DIVISOR: u64 = 4;
@@ -359,7 +359,7 @@ mod tests {
             increment in 1..60_u64,
             value in 0..1_000_u64,
         ) {
-            let high = previous + crate::postgres::decide::range_size::RANGE_STEPS_MIN / 2 * shared.max(increment);
+            let high = previous + crate::decide::range_size::RANGE_STEPS_MIN / 2 * shared.max(increment);
 
             let [first, last] = bounds([previous, high], shared, increment, value).unwrap();
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::postgres::decide::group::{Group, Part};
-use crate::postgres::decide::margin::Counter;
-use crate::postgres::decide::ranges::RangeReading;
-use crate::postgres::decide::unused::{Holder, Unused};
+use crate::decide::group::{Group, Part};
+use crate::decide::margin::Counter;
+use crate::decide::ranges::RangeReading;
+use crate::decide::unused::{Holder, Unused};
 
 /// The ids that the shards of a group have used. The sequence must be read afterwards, because both rise.
 #[derive(Debug, Default)]

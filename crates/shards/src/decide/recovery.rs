@@ -8,14 +8,14 @@ use std::num::NonZeroU64;
 use highwater_common::sequence::NUMBER_SAFE_MAX;
 use highwater_common::wire::SequenceBody;
 
-use crate::import::existing::value;
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::decide::group::{Group, INTEGER_MAX, Part};
-use crate::postgres::decide::margin::Usage;
-use crate::postgres::decide::max_lease;
-use crate::postgres::decide::reading::{Leased, Reading};
-use crate::postgres::error::{Finding, Risk};
-use crate::postgres::state::record::SharedSettings;
+use crate::decide::decision::PlannedSequence;
+use crate::decide::group::{Group, INTEGER_MAX, Part};
+use crate::decide::margin::Usage;
+use crate::decide::max_lease;
+use crate::decide::reading::{Leased, Reading};
+use crate::error::{Finding, Risk};
+use crate::state::record::SharedSettings;
+use highwater_import::existing::value;
 
 /// The epoch of a cluster that has never been restored.
 const FIRST_EPOCH: u64 = 1;

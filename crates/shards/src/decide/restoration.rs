@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::postgres::decide::group::Part;
-use crate::postgres::state::keys::{Key, KeyPath};
-use crate::postgres::state::record::LocalRecord;
+use crate::decide::group::Part;
+use crate::state::keys::{Key, KeyPath};
+use crate::state::record::LocalRecord;
 
 /// Keys that get one sequence back.
 #[derive(Debug)]

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use highwater_common::sequence::SequenceName;
 use highwater_common::wire::SequenceBody;
 
-use crate::postgres::decide::selection::Selection;
-use crate::postgres::error::{Finding, Risk};
-use crate::postgres::state::database::Database;
-use crate::postgres::state::keys::{Key, Source};
-use crate::postgres::state::survey::Survey;
+use crate::decide::selection::Selection;
+use crate::error::{Finding, Risk};
+use crate::state::database::Database;
+use crate::state::keys::{Key, Source};
+use crate::state::survey::Survey;
 
 pub(crate) const CONVERT_HINT: &str = "run `highwater postgres convert` on all shards";
 pub(crate) const SKIP_TABLE_HINT: &str =

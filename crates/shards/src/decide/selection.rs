@@ -1,16 +1,16 @@
 //! Selects keys by the options `--table` and `--skip`.
 
-use crate::postgres::error::Finding;
-use crate::postgres::sql::identifier;
-use crate::postgres::state::keys::Key;
-use crate::postgres::state::survey::Survey;
+use crate::error::Finding;
+use crate::sql::identifier;
+use crate::state::keys::Key;
+use crate::state::survey::Survey;
 
 /// The tables that a command covers. A pattern is `TABLE`, `SCHEMA.TABLE` or `SCHEMA.*`.
 #[derive(Debug, Default)]
-pub(crate) struct Selection {
+pub struct Selection {
     /// Empty for all tables.
-    pub(crate) tables: Vec<String>,
-    pub(crate) skipped: Vec<String>,
+    pub tables: Vec<String>,
+    pub skipped: Vec<String>,
 }
 
 impl Selection {
@@ -28,7 +28,7 @@ impl Selection {
 
     /// Makes the sequences that code calls by name convertible, for the native setting. An expression
     /// may truncate a large value, so `--table` must name its sequence.
-    pub(crate) fn include_named_sequences(&self, survey: &mut Survey) {
+    pub fn include_named_sequences(&self, survey: &mut Survey) {
         survey.include_named(|key| !key.is_in_expression || self.names(key));
     }
 

@@ -1,11 +1,11 @@
 //! Chooses the setting of one shared sequence: a reserve, a maximum age, or native ranges.
 
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::group::{Group, Part, Scope};
-use crate::postgres::error::Finding;
-use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::keys::{Binding, Key, Source};
-use crate::postgres::state::record::SharedSettings;
+use crate::decide::Wanted;
+use crate::decide::group::{Group, Part, Scope};
+use crate::error::Finding;
+use crate::state::buffer::Mode;
+use crate::state::keys::{Binding, Key, Source};
+use crate::state::record::SharedSettings;
 
 impl Group<'_> {
     /// Returns the setting for a sequence with these settings, or for a new one. `None` leaves the

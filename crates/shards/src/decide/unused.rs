@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::postgres::decide::margin::CounterId;
-use crate::postgres::state::database::ShardId;
+use crate::decide::margin::CounterId;
+use crate::state::database::ShardId;
 
 /// A buffer or a native sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

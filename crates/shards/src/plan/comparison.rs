@@ -6,25 +6,25 @@
 use highwater_client::Client;
 use highwater_common::wire::ProblemCode;
 
-use crate::import::existing;
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::decision::{Change, PlannedSequence};
-use crate::postgres::decide::group::{self, Group, Part, Scope};
-use crate::postgres::decide::peers::Peers;
-use crate::postgres::decide::recovery::MARGIN_HINT;
-use crate::postgres::decide::rules::{self, CONVERT_HINT, REPAIR, STAGING};
-use crate::postgres::error::{Error, Finding, Risk};
-use crate::postgres::plan::stored_code;
-use crate::postgres::read::constraints::Constraints;
-use crate::postgres::read::sequences::{self, has_code};
-use crate::postgres::shard::{Shard, each, parts_of};
-use crate::postgres::sql::RELEASE;
-use crate::postgres::sql::identifier;
-use crate::postgres::state::database::ShardId;
-use crate::postgres::state::installation::release_numbers;
-use crate::postgres::state::keys::{Key, LocalSequence, Source};
-use crate::postgres::state::record::SequenceRecord;
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::decision::{Change, PlannedSequence};
+use crate::decide::group::{self, Group, Part, Scope};
+use crate::decide::peers::Peers;
+use crate::decide::recovery::MARGIN_HINT;
+use crate::decide::rules::{self, CONVERT_HINT, REPAIR, STAGING};
+use crate::error::{Error, Finding, Risk};
+use crate::plan::stored_code;
+use crate::read::constraints::Constraints;
+use crate::read::sequences::{self, has_code};
+use crate::shard::{Shard, each, parts_of};
+use crate::sql::RELEASE;
+use crate::sql::identifier;
+use crate::state::database::ShardId;
+use crate::state::installation::release_numbers;
+use crate::state::keys::{Key, LocalSequence, Source};
+use crate::state::record::SequenceRecord;
+use crate::state::survey::Survey;
+use highwater_import::existing;
 
 /// The number of damaged objects that a finding names.
 const NAMED_OBJECTS: usize = 3;

@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::decide::ranges;
-use crate::postgres::decide::recovery;
-use crate::postgres::decide::rules::CONVERT_HINT;
-use crate::postgres::error::{Finding, Risk};
-use crate::postgres::plan::comparison::Comparison;
-use crate::postgres::state::keys::{Key, LocalSequence};
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::decision::PlannedSequence;
+use crate::decide::ranges;
+use crate::decide::recovery;
+use crate::decide::rules::CONVERT_HINT;
+use crate::error::{Finding, Risk};
+use crate::plan::comparison::Comparison;
+use crate::state::keys::{Key, LocalSequence};
+use crate::state::survey::Survey;
 
 /// The findings about the keys, shards and ids that a run leaves out.
 #[derive(Debug, Default)]

@@ -5,10 +5,10 @@
 //!
 //! The rules are those of "Sequence names" in docs/reference/shards.md.
 
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::error::{Error, Finding, Risk};
-use crate::postgres::plan::late_shards;
-use crate::postgres::shard::{Shard, each, parts_of};
+use crate::decide::decision::PlannedSequence;
+use crate::error::{Error, Finding, Risk};
+use crate::plan::late_shards;
+use crate::shard::{Shard, each, parts_of};
 
 const HINT: &str = "once the conversion has finished, restart the workers of that sequence, which \
     may still hold such ids; see docs/reference/import.md#ids-granted-before-the-import";

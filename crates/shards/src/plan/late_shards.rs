@@ -5,14 +5,14 @@
 //!
 //! The rules are those of "Listed shards" in docs/reference/shards.md.
 
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::decision::{Decision, PlannedSequence};
-use crate::postgres::decide::group::{Group, Local, Part};
-use crate::postgres::decide::peers::{Peers, UNLISTED};
-use crate::postgres::error::{Error, Finding, Risk};
-use crate::postgres::plan::comparison::Comparison;
-use crate::postgres::read::positions;
-use crate::postgres::shard::{Shard, each, parts_of};
+use crate::decide::Wanted;
+use crate::decide::decision::{Decision, PlannedSequence};
+use crate::decide::group::{Group, Local, Part};
+use crate::decide::peers::{Peers, UNLISTED};
+use crate::error::{Error, Finding, Risk};
+use crate::plan::comparison::Comparison;
+use crate::read::positions;
+use crate::shard::{Shard, each, parts_of};
 
 /// Returns an obstacle for each shard and sequence with such an id.
 pub(super) async fn obstacles(

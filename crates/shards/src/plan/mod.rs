@@ -4,9 +4,9 @@ pub(crate) mod comparison;
 mod coverage;
 mod early_grants;
 mod late_shards;
-pub(crate) mod other_changes;
+pub mod other_changes;
 pub(crate) mod overlaps;
-pub(crate) mod preview;
+pub mod preview;
 mod stored_code;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,36 +15,36 @@ use std::time::Duration;
 use highwater_client::Client;
 use serde::Deserialize;
 
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::bands::{Bands, ConvertedKeys};
-use crate::postgres::decide::decision::{Change, PlannedSequence};
-use crate::postgres::decide::group::{Local, Scope};
-use crate::postgres::decide::selection::Selection;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::plan::comparison::Comparison;
-use crate::postgres::plan::coverage::Gaps;
-use crate::postgres::plan::overlaps::{Overlaps, Table};
-use crate::postgres::plan::preview::{Action, Preview};
-use crate::postgres::read::constraints;
-use crate::postgres::shard::link::{self, Listener};
-use crate::postgres::shard::{Shard, each};
-use crate::postgres::sql;
-use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::bands::{Bands, ConvertedKeys};
+use crate::decide::decision::{Change, PlannedSequence};
+use crate::decide::group::{Local, Scope};
+use crate::decide::selection::Selection;
+use crate::error::{Error, Finding};
+use crate::plan::comparison::Comparison;
+use crate::plan::coverage::Gaps;
+use crate::plan::overlaps::{Overlaps, Table};
+use crate::plan::preview::{Action, Preview};
+use crate::read::constraints;
+use crate::shard::link::{self, Listener};
+use crate::shard::{Shard, each};
+use crate::sql;
+use crate::state::buffer::Mode;
+use crate::state::survey::Survey;
 
 /// The options of `convert`.
 #[derive(Debug)]
-pub(crate) struct Options {
-    pub(crate) wanted: Wanted,
-    pub(crate) listener: Listener,
+pub struct Options {
+    pub wanted: Wanted,
+    pub listener: Listener,
     /// The longest time for which a waiting lock may block the application.
-    pub(crate) lock_timeout: Duration,
-    pub(crate) last_step: LastStep,
+    pub lock_timeout: Duration,
+    pub last_step: LastStep,
 }
 
 /// The last step for each sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LastStep {
+pub enum LastStep {
     /// Both sequences work, so that code can move from `nextval` to `highwater.next_id`.
     Cap,
     Switch,
@@ -52,7 +52,7 @@ pub(crate) enum LastStep {
 
 /// The work of one run.
 #[derive(Debug)]
-pub(crate) struct Plan<'a> {
+pub struct Plan<'a> {
     pub(super) shards: &'a [Shard],
     pub(super) surveys: &'a [Survey],
     pub(super) comparison: Comparison<'a>,
@@ -62,12 +62,12 @@ pub(crate) struct Plan<'a> {
     pub(super) bands: Bands,
     /// The tables that can get their first collision until the run has converted them.
     pub(super) new_tables: Vec<Table<'a>>,
-    pub(crate) preview: Preview,
+    pub preview: Preview,
 }
 
 impl<'a> Plan<'a> {
     /// Plans the conversion, or returns all obstacles that it finds.
-    pub(crate) async fn new(
+    pub async fn new(
         shards: &'a [Shard],
         surveys: &'a [Survey],
         client: &Client,
@@ -158,7 +158,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns whether a buffer will replace a local sequence.
-    pub(crate) fn drops_sequences(&self) -> bool {
+    pub fn drops_sequences(&self) -> bool {
         let mut sequences = self.comparison.sequences.iter();
         sequences.any(|it| !it.decision.is_native() && it.group.locals().next().is_some())
     }

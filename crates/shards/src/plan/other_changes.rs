@@ -5,25 +5,25 @@ use std::fmt::Display;
 
 use serde::Serialize;
 
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::decide::group::Part;
-use crate::postgres::error::Error;
-use crate::postgres::plan::comparison::Comparison;
-use crate::postgres::shard::{Shard, currval, each};
-use crate::postgres::sql::RELEASE;
-use crate::postgres::state::survey::Survey;
+use crate::decide::decision::PlannedSequence;
+use crate::decide::group::Part;
+use crate::error::Error;
+use crate::plan::comparison::Comparison;
+use crate::shard::{Shard, currval, each};
+use crate::sql::RELEASE;
+use crate::state::survey::Survey;
 
 /// A change on one or more shards.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(crate) struct OtherChange {
-    pub(crate) kind: Kind,
+pub struct OtherChange {
+    pub kind: Kind,
     /// The address of a shard, or the name of a function or a local sequence.
-    pub(crate) subject: String,
+    pub subject: String,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
+pub enum Kind {
     UpdateRoutines,
     InstallFunction,
     MoveStart,

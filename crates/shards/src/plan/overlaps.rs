@@ -9,15 +9,15 @@
 
 use std::collections::BTreeMap;
 
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::decide::group::{Group, Part};
-use crate::postgres::decide::overlap::{self, KeyState, Overlap, Rows, Sample};
-use crate::postgres::error::{Error, Finding, Risk};
-use crate::postgres::read::samples;
-use crate::postgres::shard::{Shard, each};
-use crate::postgres::state::database::ShardId;
-use crate::postgres::state::keys::Key;
+use crate::decide::Wanted;
+use crate::decide::decision::PlannedSequence;
+use crate::decide::group::{Group, Part};
+use crate::decide::overlap::{self, KeyState, Overlap, Rows, Sample};
+use crate::error::{Error, Finding, Risk};
+use crate::read::samples;
+use crate::shard::{Shard, each};
+use crate::state::database::ShardId;
+use crate::state::keys::Key;
 
 const RUNBOOK: &str = "docs/operate/shards.md#keys-that-already-collide";
 

@@ -6,52 +6,52 @@ use highwater_common::sequence::SequenceName;
 use highwater_common::wire::Number;
 use serde::Serialize;
 
-use crate::postgres::decide::decision::{Change, PlannedSequence};
-use crate::postgres::decide::group::Local;
-use crate::postgres::decide::selection::Selection;
-use crate::postgres::error::Finding;
-use crate::postgres::plan::comparison::Comparison;
-use crate::postgres::plan::other_changes::OtherChange;
-use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::keys::Key;
-use crate::postgres::state::survey::Survey;
+use crate::decide::decision::{Change, PlannedSequence};
+use crate::decide::group::Local;
+use crate::decide::selection::Selection;
+use crate::error::Finding;
+use crate::plan::comparison::Comparison;
+use crate::plan::other_changes::OtherChange;
+use crate::state::buffer::Mode;
+use crate::state::keys::Key;
+use crate::state::survey::Survey;
 
 /// The number of sequences that a buffer adds to its database.
 const REGISTERS: i64 = 7;
 
 /// The result of planning.
 #[derive(Debug, Serialize)]
-pub(crate) struct Preview {
-    pub(crate) shards: Vec<String>,
-    pub(crate) sequences: Vec<Planned>,
-    pub(crate) other_changes: BTreeSet<OtherChange>,
-    pub(crate) skipped: BTreeSet<Skipped>,
+pub struct Preview {
+    pub shards: Vec<String>,
+    pub sequences: Vec<Planned>,
+    pub other_changes: BTreeSet<OtherChange>,
+    pub skipped: BTreeSet<Skipped>,
     /// The command finishes despite these, and then fails.
-    pub(crate) problems: Vec<Finding>,
-    pub(crate) warnings: Vec<Finding>,
+    pub problems: Vec<Finding>,
+    pub warnings: Vec<Finding>,
 }
 
 /// The plan for one shared sequence.
 #[derive(Debug, Serialize)]
-pub(crate) struct Planned {
-    pub(crate) sequence: SequenceName,
-    pub(crate) keys: BTreeSet<String>,
-    pub(crate) action: Action,
-    pub(crate) cluster_change: Change,
-    pub(crate) first_id: Number,
-    pub(crate) increment: u64,
+pub struct Planned {
+    pub sequence: SequenceName,
+    pub keys: BTreeSet<String>,
+    pub action: Action,
+    pub cluster_change: Change,
+    pub first_id: Number,
+    pub increment: u64,
     pub(crate) max_value: Number,
     /// The share of the ids up to `max_value` or a narrower foreign key that is used after the run, from 0 to 1.
-    pub(crate) used_ratio: f64,
-    pub(crate) mode: Option<Mode>,
+    pub used_ratio: f64,
+    pub mode: Option<Mode>,
     /// The number of ids in the largest new range of a native key.
-    pub(crate) range_size: Option<Number>,
+    pub range_size: Option<Number>,
 }
 
 /// The change to a sequence's keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Action {
+pub enum Action {
     /// A key counts locally, or lacks its default or its sequence.
     Convert,
     /// Only buffers, ranges, a `START` or the mark change.
@@ -61,9 +61,9 @@ pub(crate) enum Action {
 
 /// A key or a sequence that stays as it is.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub(crate) struct Skipped {
-    pub(crate) key: String,
-    pub(crate) reason: &'static str,
+pub struct Skipped {
+    pub key: String,
+    pub reason: &'static str,
 }
 
 impl Preview {

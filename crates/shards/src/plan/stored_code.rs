@@ -3,10 +3,10 @@
 
 use highwater_common::shell;
 
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::decide::selection::Selection;
-use crate::postgres::error::Finding;
-use crate::postgres::state::survey::Survey;
+use crate::decide::decision::PlannedSequence;
+use crate::decide::selection::Selection;
+use crate::error::Finding;
+use crate::state::survey::Survey;
 
 /// Returns a finding for each object that passes null to `currval`, because a key has no sequence.
 pub(super) fn null_lookups(sequence: &PlannedSequence<'_>, selection: &Selection) -> Vec<Finding> {

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::postgres::decide::group::{Group, Part, Scope};
-use crate::postgres::error::Error;
-use crate::postgres::read::positions::explain_denial;
-use crate::postgres::shard::{Shard, each};
-use crate::postgres::sql;
-use crate::postgres::state::database::ShardId;
+use crate::decide::group::{Group, Part, Scope};
+use crate::error::Error;
+use crate::read::positions::explain_denial;
+use crate::shard::{Shard, each};
+use crate::sql;
+use crate::state::database::ShardId;
 
 /// The longest wait for a lock while a transaction may hold that of another buffer, which inserts need.
 /// After it, each buffer is read on its own.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 
-use crate::postgres::error::Error;
-use crate::postgres::shard::Shard;
-use crate::postgres::sql;
-use crate::postgres::state::keys::{Key, Reference};
+use crate::error::Error;
+use crate::shard::Shard;
+use crate::sql;
+use crate::state::keys::{Key, Reference};
 
 #[derive(Debug, Deserialize)]
 struct Row {

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::{Shard, each};
-use crate::postgres::sql::{self, identifier};
-use crate::postgres::state::database::ShardId;
-use crate::postgres::state::keys::Key;
+use crate::decide::decision::PlannedSequence;
+use crate::error::{Error, Finding};
+use crate::shard::{Shard, each};
+use crate::sql::{self, identifier};
+use crate::state::database::ShardId;
+use crate::state::keys::Key;
 
 /// A condition on the values of one column.
 #[derive(Debug, Deserialize)]

@@ -2,11 +2,11 @@
 
 use serde::Deserialize;
 
-use crate::postgres::error::Error;
-use crate::postgres::shard::Shard;
-use crate::postgres::shard::currval::with_overloads;
-use crate::postgres::sql;
-use crate::postgres::state::currval::CurrvalCalls;
+use crate::error::Error;
+use crate::shard::Shard;
+use crate::shard::currval::with_overloads;
+use crate::sql;
+use crate::state::currval::CurrvalCalls;
 
 /// The most objects that one transaction reads, because it locks the tables that they use. The others
 /// follow in further transactions. Test: `test_check_names_the_object_of_each_of_many_schemas`.

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use crate::postgres::error::Error;
-use crate::postgres::shard::{Shard, Transaction, currval};
-use crate::postgres::sql::{self, RELEASE};
-use crate::postgres::state::installation::{Installation, release_numbers};
-use crate::postgres::state::keys::{Key, Source};
-use crate::postgres::state::record::ShardRecord;
+use crate::error::Error;
+use crate::shard::{Shard, Transaction, currval};
+use crate::sql::{self, RELEASE};
+use crate::state::installation::{Installation, release_numbers};
+use crate::state::keys::{Key, Source};
+use crate::state::record::ShardRecord;
 
 #[derive(Debug, Deserialize)]
 struct Routine {

@@ -14,23 +14,23 @@ use std::collections::BTreeSet;
 use highwater_client::Client;
 use highwater_common::sequence::SequenceName;
 
-use crate::import::existing;
-use crate::postgres::error::Error;
-use crate::postgres::shard::buffer;
-use crate::postgres::shard::{Shard, each};
-use crate::postgres::sql;
-use crate::postgres::state::installation::Installation;
-use crate::postgres::state::keys::Source;
-use crate::postgres::state::names;
-use crate::postgres::state::record::{ExpectedKeys, Records};
-use crate::postgres::state::survey::Survey;
+use crate::error::Error;
+use crate::shard::buffer;
+use crate::shard::{Shard, each};
+use crate::sql;
+use crate::state::installation::Installation;
+use crate::state::keys::Source;
+use crate::state::names;
+use crate::state::record::{ExpectedKeys, Records};
+use crate::state::survey::Survey;
+use highwater_import::existing;
 
 const RECORDS: &str = r"SELECT substring(prosrc FROM '\$record\$(.*)\$record\$') FROM pg_proc
     JOIN pg_namespace n ON n.oid = pronamespace AND nspname = 'highwater'
     WHERE proname ~ '^record_of_' AND prosrc ~ '\$record\$'";
 
 /// Returns the survey of each shard, in the same order.
-pub(crate) async fn surveys(shards: &[Shard]) -> Result<Vec<Survey>, Error> {
+pub async fn surveys(shards: &[Shard]) -> Result<Vec<Survey>, Error> {
     let records = each(shards, records).await?;
     // A shard that has lost its records has the same keys as the others.
     let expected = Records::expected_keys(&records);
@@ -47,16 +47,13 @@ pub(crate) async fn surveys(shards: &[Shard]) -> Result<Vec<Survey>, Error> {
 }
 
 /// Returns the survey of a database that is compared with no other.
-pub(crate) async fn survey(shard: &Shard) -> Result<Survey, Error> {
+pub async fn survey(shard: &Shard) -> Result<Survey, Error> {
     survey_with(shard, records(shard).await?, ExpectedKeys::new()).await
 }
 
 /// Finds the lost defaults of shards whose whole schema `highwater` is gone. Only the foreign server
 /// shows that they were converted, and only the names in the cluster show which keys.
-pub(crate) async fn find_keys_in_cluster(
-    surveys: &mut [Survey],
-    client: &Client,
-) -> Result<(), Error> {
+pub async fn find_keys_in_cluster(surveys: &mut [Survey], client: &Client) -> Result<(), Error> {
     let bare = surveys
         .iter_mut()
         .filter(|it| it.shard.setup.server.is_some() && !it.shard.setup.has_next_id);

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::decide::margin::Counter;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::Shard;
-use crate::postgres::sql::{self, identifier, literal};
-use crate::postgres::state::keys::{Key, LocalSequence};
+use crate::decide::margin::Counter;
+use crate::error::{Error, Finding};
+use crate::shard::Shard;
+use crate::sql::{self, identifier, literal};
+use crate::state::keys::{Key, LocalSequence};
 
 /// The number of a table's highest ids that show whether each value of its sequence is one id.
 const SAMPLED_IDS: usize = 10;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::postgres::decide::overlap::{KeyState, SAMPLED_IDS, Sample};
-use crate::postgres::error::Error;
-use crate::postgres::shard::Shard;
-use crate::postgres::sql::{self, identifier, literal};
-use crate::postgres::state::keys::Key;
+use crate::decide::overlap::{KeyState, SAMPLED_IDS, Sample};
+use crate::error::Error;
+use crate::shard::Shard;
+use crate::sql::{self, identifier, literal};
+use crate::state::keys::Key;
 
 /// Gives equal values the same text on all shards.
 const OUTPUT_SETTINGS: &str = "SET LOCAL bytea_output = hex; SET LOCAL extra_float_digits = 1;

@@ -6,14 +6,14 @@ use std::slice;
 use highwater_client::{Client, ClientError, Consistency};
 use highwater_common::wire::{ProblemCode, SequenceBody};
 
-use crate::postgres::decide::group::{Group, Scope};
-use crate::postgres::decide::reading::{Positions, Reading};
-use crate::postgres::decide::unused::{self, Holder, Unused};
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::read::buffers::BufferIds;
-use crate::postgres::read::positions;
-use crate::postgres::shard::buffer;
-use crate::postgres::shard::{Shard, each, parts_of};
+use crate::decide::group::{Group, Scope};
+use crate::decide::reading::{Positions, Reading};
+use crate::decide::unused::{self, Holder, Unused};
+use crate::error::{Error, Finding};
+use crate::read::buffers::BufferIds;
+use crate::read::positions;
+use crate::shard::buffer;
+use crate::shard::{Shard, each, parts_of};
 
 /// Reads the ids of each group, or the reasons why the role cannot read them.
 pub(crate) async fn ids_of_each(

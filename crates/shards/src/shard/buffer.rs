@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use highwater_common::sequence::SequenceName;
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::{End, Shard, each};
-use crate::postgres::sql::{array, literal};
-use crate::postgres::state::buffer::{Buffer, Mode};
-use crate::postgres::state::installation::Installation;
-use crate::postgres::state::record::Records;
+use crate::error::{Error, Finding};
+use crate::shard::{End, Shard, each};
+use crate::sql::{array, literal};
+use crate::state::buffer::{Buffer, Mode};
+use crate::state::installation::Installation;
+use crate::state::record::Records;
 
 /// The most buffers in one transaction, which locks the registers of each. The others follow in
 /// further transactions. Test: `test_schema_of_50_tables_differs_only_in_the_ranges`.
@@ -178,7 +178,7 @@ pub(crate) async fn discard_one(shard: &Shard, name: &str) -> Result<(), Error> 
 
 /// Drops the unused ids of these sequences, or of all if there are none. Returns the number of
 /// buffers.
-pub(crate) async fn discard(shards: &[Shard], only: &[SequenceName]) -> Result<usize, Error> {
+pub async fn discard(shards: &[Shard], only: &[SequenceName]) -> Result<usize, Error> {
     let names = async |shard| Ok(Vec::from_iter(settings(shard).await?.into_keys()));
     let mut found = each(shards, names).await?;
     for name in only {

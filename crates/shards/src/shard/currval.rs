@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 
 use serde::Deserialize;
 
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::{End, Shard, Transaction};
-use crate::postgres::sql::{array, literal};
+use crate::error::{Error, Finding};
+use crate::shard::{End, Shard, Transaction};
+use crate::sql::{array, literal};
 
 /// The comment that distinguishes these functions from a user's own. Shards store it, so it must not
 /// change.

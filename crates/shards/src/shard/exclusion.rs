@@ -5,9 +5,9 @@
 
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::connection::Address;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::Shard;
+use crate::connection::Address;
+use crate::error::{Error, Finding};
+use crate::shard::Shard;
 
 /// The settings that would end an idle transaction. The second exists from PostgreSQL 17.
 const LOCK: &str = "SELECT set_config(name, '0', true) FROM pg_settings
@@ -16,13 +16,13 @@ const LOCK: &str = "SELECT set_config(name, '0', true) FROM pg_settings
 
 /// The locks on all shards, which last until the value is dropped.
 #[derive(Debug)]
-pub(crate) struct Exclusion {
+pub struct Exclusion {
     _holders: Vec<Shard>,
 }
 
 impl Exclusion {
     /// Waits briefly for another run, and then fails.
-    pub(crate) async fn acquire(addresses: &[Address]) -> Result<Self, Error> {
+    pub async fn acquire(addresses: &[Address]) -> Result<Self, Error> {
         let mut holders = Shard::connect_all(addresses).await?;
         // With one order, two runs cannot wait for each other.
         holders.sort_by(|a, b| a.setup.identity.cmp(&b.setup.identity));

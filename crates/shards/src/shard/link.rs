@@ -13,11 +13,11 @@ use highwater_common::wire::PutTokenBody;
 use tokio::sync::OnceCell;
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::decide::rules::CONVERT_HINT;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::{End, Shard, Transaction, each};
-use crate::postgres::sql::{self, array, literal, statement_timeout};
-use crate::postgres::state::survey::Survey;
+use crate::decide::rules::CONVERT_HINT;
+use crate::error::{Error, Finding};
+use crate::shard::{End, Shard, Transaction, each};
+use crate::sql::{self, array, literal, statement_timeout};
+use crate::state::survey::Survey;
 
 const SECTION: &str = "docs/reference/shards.md#the-link-to-the-cluster";
 const DEFAULT_PORT: u16 = 5432;
@@ -40,7 +40,7 @@ pub(crate) type ServerOptions = BTreeMap<String, Option<String>>;
 
 /// The address of a node's PostgreSQL listener.
 #[derive(Debug, Clone)]
-pub(crate) struct Node {
+pub struct Node {
     host: String,
     port: u16,
 }
@@ -67,13 +67,13 @@ impl FromStr for Node {
 
 /// The options for the link. A shard keeps those that are absent.
 #[derive(Debug)]
-pub(crate) struct Listener {
-    pub(crate) nodes: Vec<Node>,
-    pub(crate) sslmode: Option<String>,
+pub struct Listener {
+    pub nodes: Vec<Node>,
+    pub sslmode: Option<String>,
     /// A path on the database server, or `system`.
-    pub(crate) ca: Option<String>,
+    pub ca: Option<String>,
     /// Whether the cluster's URLs start with `https`.
-    pub(crate) has_tls: bool,
+    pub has_tls: bool,
 }
 
 impl Listener {

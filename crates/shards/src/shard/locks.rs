@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::{End, Shard};
-use crate::postgres::sql;
-use crate::postgres::state::keys::Key;
+use crate::error::{Error, Finding};
+use crate::shard::{End, Shard};
+use crate::sql;
+use crate::state::keys::Key;
 
 /// This is longer than PostgreSQL takes to cancel an autovacuum that blocks a lock.
 const AUTOVACUUM_WAIT: Duration = Duration::from_secs(5);

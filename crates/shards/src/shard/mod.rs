@@ -3,10 +3,10 @@
 //! Every statement runs in a transaction with its own settings. The session keeps no state, so a
 //! pooler may stand between, and the settings of the role or the database have no effect.
 
-pub(crate) mod buffer;
+pub mod buffer;
 pub(crate) mod currval;
-pub(crate) mod exclusion;
-pub(crate) mod link;
+pub mod exclusion;
+pub mod link;
 pub(crate) mod locks;
 pub(crate) mod roles;
 
@@ -20,11 +20,11 @@ use serde::de::DeserializeOwned;
 use tokio_postgres::SimpleQueryMessage;
 use tokio_postgres::types::Type;
 
-use crate::postgres::connection::Address;
-use crate::postgres::decide::group::{Group, Part};
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::sql;
-use crate::postgres::state::database::{Database, ShardId};
+use crate::connection::Address;
+use crate::decide::group::{Group, Part};
+use crate::error::{Error, Finding};
+use crate::sql;
+use crate::state::database::{Database, ShardId};
 
 /// The number of shards that work concurrently. Several may share a server.
 const CONCURRENT_SHARDS: usize = 8;
@@ -92,7 +92,7 @@ impl End {
 
 /// A connected database.
 #[derive(Debug)]
-pub(crate) struct Shard {
+pub struct Shard {
     pub(crate) database: Database,
     client: tokio_postgres::Client,
 }
@@ -113,7 +113,7 @@ impl Display for Shard {
 
 impl Shard {
     /// Connects to all shards, so that none changes while another is unreachable.
-    pub(crate) async fn connect_all(addresses: &[Address]) -> Result<Vec<Self>, Error> {
+    pub async fn connect_all(addresses: &[Address]) -> Result<Vec<Self>, Error> {
         let mut shards = each(addresses, Self::connect).await?;
         for (position, shard) in shards.iter_mut().enumerate() {
             shard.database.id = ShardId(position);
@@ -129,7 +129,7 @@ impl Shard {
         Ok(shards)
     }
 
-    pub(crate) async fn connect(address: &Address) -> Result<Self, Error> {
+    pub async fn connect(address: &Address) -> Result<Self, Error> {
         let client = Box::pin(address.connect()).await;
         let mut shard = Self {
             database: Database {

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::postgres::decide::decision::PlannedSequence;
-use crate::postgres::decide::group::Part;
-use crate::postgres::decide::selection::Selection;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::{Shard, Transaction};
-use crate::postgres::sql::{array, literal, statement_timeout};
-use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::keys::Key;
-use crate::postgres::state::survey::Survey;
+use crate::decide::decision::PlannedSequence;
+use crate::decide::group::Part;
+use crate::decide::selection::Selection;
+use crate::error::{Error, Finding};
+use crate::shard::{Shard, Transaction};
+use crate::sql::{array, literal, statement_timeout};
+use crate::state::buffer::Mode;
+use crate::state::keys::Key;
+use crate::state::survey::Survey;
 
 /// The time for testing all roles of a shard, each of which may connect to a node.
 const ALL_ROLES_WAIT: Duration = Duration::from_secs(300);

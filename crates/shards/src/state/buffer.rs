@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The setting of a key. `highwater.settings()` stores that of each buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Mode {
+pub enum Mode {
     ReserveMs(u64),
     MaxAgeMs(u64),
     /// Each shard's own sequence has a range, and no buffer is needed.
@@ -17,19 +17,19 @@ impl Mode {
     /// A reserve's ids would carry an old time.
     pub(crate) const TIME_BASED: Self = Self::MaxAgeMs(1_000);
 
-    pub(crate) fn is_reserve(self) -> bool {
+    pub fn is_reserve(self) -> bool {
         matches!(self, Self::ReserveMs(_))
     }
 }
 
 /// The state of a buffer.
 #[derive(Debug, Clone, Serialize)]
-pub(crate) struct Buffer {
-    pub(crate) sequence: String,
-    pub(crate) mode: Mode,
-    pub(crate) ids_left: u64,
+pub struct Buffer {
+    pub sequence: String,
+    pub mode: Mode,
+    pub ids_left: u64,
     /// `None` if no id was used recently.
-    pub(crate) seconds_left: Option<u64>,
+    pub seconds_left: Option<u64>,
     #[serde(skip_serializing)]
     pub(crate) increment: u64,
     /// Whether this database, and not only its original, has leased ids since its server started.

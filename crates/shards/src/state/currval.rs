@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::postgres::state::keys::Key;
+use crate::state::keys::Key;
 
 /// The calls that a conversion can make wrong.
 #[derive(Debug, Default)]

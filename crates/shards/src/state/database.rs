@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 
 use serde::{Deserialize, Serialize};
 
-use crate::postgres::error::Finding;
+use crate::error::Finding;
 
 /// The newest major release on which the tests have crashed a shard. `fingerprint_of` in
 /// highwater.sql relies on behavior that a later one may change.
@@ -17,7 +17,7 @@ pub(crate) struct ShardId(pub(crate) usize);
 
 /// A listed database.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Database {
+pub struct Database {
     pub(crate) id: ShardId,
     /// Its address, without a role or a password.
     pub(crate) address: String,

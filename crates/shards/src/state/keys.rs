@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 use highwater_common::shell;
 use serde::{Deserialize, Serialize};
 
-use crate::postgres::sql::identifier;
+use crate::sql::identifier;
 
 /// The schema, the table and the column that identify a key across shards.
 pub(crate) type KeyPath = [String; 3];

@@ -1,6 +1,6 @@
 //! The state of a shard as plain values, which need no connection.
 
-pub(crate) mod buffer;
+pub mod buffer;
 pub(crate) mod currval;
 pub(crate) mod database;
 pub(crate) mod installation;

@@ -2,7 +2,7 @@
 
 use highwater_common::sequence::SequenceName;
 
-use crate::postgres::state::keys::Key;
+use crate::state::keys::Key;
 
 /// The length of the part of an invalid name that is kept.
 const READABLE_LENGTH: usize = 100;

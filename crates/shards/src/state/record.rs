@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet, btree_map};
 use highwater_common::sequence::TimeLayout;
 use serde::{Deserialize, Serialize};
 
-use crate::postgres::sql::literal;
-use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::database::{DatabaseNames, Setup};
-use crate::postgres::state::keys::{Key, KeyPath, LocalSequence};
+use crate::sql::literal;
+use crate::state::buffer::Mode;
+use crate::state::database::{DatabaseNames, Setup};
+use crate::state::keys::{Key, KeyPath, LocalSequence};
 
 /// The shared sequence and the setting of each recorded key.
 pub(crate) type ExpectedKeys = BTreeMap<KeyPath, (String, Option<Mode>)>;

@@ -3,19 +3,17 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::postgres::state::buffer::{Buffer, Mode};
-use crate::postgres::state::currval::CurrvalCalls;
-use crate::postgres::state::database::Database;
-use crate::postgres::state::installation::Installation;
-use crate::postgres::state::keys::{Binding, Key, LocalSequence, Source};
-use crate::postgres::state::names;
-use crate::postgres::state::record::{
-    ExpectedKeys, LocalRecord, NativeRange, Records, SequenceRecord,
-};
+use crate::state::buffer::{Buffer, Mode};
+use crate::state::currval::CurrvalCalls;
+use crate::state::database::Database;
+use crate::state::installation::Installation;
+use crate::state::keys::{Binding, Key, LocalSequence, Source};
+use crate::state::names;
+use crate::state::record::{ExpectedKeys, LocalRecord, NativeRange, Records, SequenceRecord};
 
 /// A shard and its state.
 #[derive(Debug, Default)]
-pub(crate) struct Survey {
+pub struct Survey {
     pub(crate) shard: Database,
     pub(crate) keys: Vec<Key>,
     pub(crate) records: Records,

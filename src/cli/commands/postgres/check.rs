@@ -5,8 +5,8 @@ use crate::cli::args::Connect;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::humanize::precise_duration;
 use crate::cli::output::{Format, Output, Table, or_dash};
-use crate::postgres::check::{self, ShardReport};
-use crate::postgres::read;
+use highwater_shards::check::{self, ShardReport};
+use highwater_shards::read;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -13,17 +13,17 @@ use super::{Shards, Tables, address, confirm, counted, findings, printable};
 use crate::cli::args::{Connect, parse_duration};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output, Table};
-use crate::postgres::apply::{self, Progress};
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::decision::Change;
-use crate::postgres::decide::peers::UNLISTED;
-use crate::postgres::plan::other_changes::{Kind, OtherChange};
-use crate::postgres::plan::preview::{Action, Planned, Preview};
-use crate::postgres::plan::{LastStep, Options, Plan};
-use crate::postgres::read;
-use crate::postgres::shard::exclusion::Exclusion;
-use crate::postgres::shard::link::{Listener, Node};
-use crate::postgres::state::buffer::Mode;
+use highwater_shards::apply::{self, Progress};
+use highwater_shards::decide::Wanted;
+use highwater_shards::decide::decision::Change;
+use highwater_shards::decide::peers::UNLISTED;
+use highwater_shards::plan::other_changes::{Kind, OtherChange};
+use highwater_shards::plan::preview::{Action, Planned, Preview};
+use highwater_shards::plan::{LastStep, Options, Plan};
+use highwater_shards::read;
+use highwater_shards::shard::exclusion::Exclusion;
+use highwater_shards::shard::link::{Listener, Node};
+use highwater_shards::state::buffer::Mode;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -5,9 +5,9 @@ use serde_json::json;
 use super::{address, confirm, counted};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
-use crate::postgres::detach;
-use crate::postgres::read;
-use crate::postgres::shard::Shard;
+use highwater_shards::detach;
+use highwater_shards::read;
+use highwater_shards::shard::Shard;
 
 const EXAMPLES: &str = "\
 Examples:

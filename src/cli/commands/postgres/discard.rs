@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{Shards, counted};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
-use crate::postgres::shard::buffer;
+use highwater_shards::shard::buffer;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -2,7 +2,7 @@
 
 use super::printable;
 use crate::cli::output::{Format, Output};
-use crate::postgres::error::Finding;
+use highwater_shards::error::Finding;
 
 /// The number of subjects that a line names.
 const NAMED_SUBJECTS: usize = 3;
@@ -62,7 +62,7 @@ fn has_same_cause(first: &Finding, second: &Finding) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::postgres::error::Risk;
+    use highwater_shards::error::Risk;
 
     fn finding(subject: &str, cause: &str, shard: &str) -> Finding {
         Finding::new(format!("{subject} {cause}"), "convert")

@@ -16,10 +16,10 @@ use crate::cli::confirmation;
 use crate::cli::diagnostic::Diagnostic;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
-use crate::postgres::connection::Address;
-use crate::postgres::decide::selection::Selection;
-use crate::postgres::error::{Error, Finding};
-use crate::postgres::shard::Shard;
+use highwater_shards::connection::Address;
+use highwater_shards::decide::selection::Selection;
+use highwater_shards::error::{Error, Finding};
+use highwater_shards::shard::Shard;
 
 const EXAMPLES: &str = "\
 Examples:

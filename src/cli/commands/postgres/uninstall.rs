@@ -5,9 +5,9 @@ use serde_json::json;
 use super::{Shards, confirm, counted, findings, printable};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output};
-use crate::postgres::read;
-use crate::postgres::shard::exclusion::Exclusion;
-use crate::postgres::uninstall;
+use highwater_shards::read;
+use highwater_shards::shard::exclusion::Exclusion;
+use highwater_shards::uninstall;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -15,11 +15,11 @@ use crate::cli::args::{Connect, block_on};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::mark_files::{Dumps, FORMATS, read};
 use crate::cli::output::{Output, Table, or_dash};
-use crate::import::blocks::next_block_holds;
-use crate::import::existing::{self, Existing, is_covered, value};
-use crate::import::margin::Margin;
-use crate::import::targets::resolve;
-use crate::marks::Mark;
+use highwater_import::blocks::next_block_holds;
+use highwater_import::existing::{self, Existing, is_covered, value};
+use highwater_import::margin::Margin;
+use highwater_import::marks::Mark;
+use highwater_import::targets::resolve;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -15,9 +15,9 @@ use serde::Serialize;
 use crate::cli::args::{Connect, block_on};
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, PipeState};
-use crate::import::PAGE_MAX;
-use crate::import::existing::value;
-use crate::marks::{SequenceState, UNUSED};
+use highwater_import::PAGE_MAX;
+use highwater_import::existing::value;
+use highwater_import::marks::{SequenceState, UNUSED};
 
 const EXAMPLES: &str = "\
 Examples:

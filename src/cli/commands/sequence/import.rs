@@ -22,15 +22,15 @@ use crate::cli::error::{CliError, Exit, problem_exit};
 use crate::cli::humanize::short_duration;
 use crate::cli::mark_files::{Dumps, FORMATS, PROGRESS_INTERVAL, read};
 use crate::cli::output::{Format, Output};
-use crate::import::early_grants::{self, EarlyGrant};
-use crate::import::entries::{Destination, Sent, combine};
-use crate::import::existing::{self, Existing, is_covered, value};
-use crate::import::margin::{self, Margin, NamedSize, Sizes};
-use crate::import::shards::Interleaved;
-use crate::import::shell::ShellCommands;
-use crate::import::targets::resolve;
-use crate::import::{new_names, same_sequences};
-use crate::marks::{Mark, Origin};
+use highwater_import::early_grants::{self, EarlyGrant};
+use highwater_import::entries::{Destination, Sent, combine};
+use highwater_import::existing::{self, Existing, is_covered, value};
+use highwater_import::margin::{self, Margin, NamedSize, Sizes};
+use highwater_import::marks::{Mark, Origin};
+use highwater_import::shards::Interleaved;
+use highwater_import::shell::ShellCommands;
+use highwater_import::targets::resolve;
+use highwater_import::{new_names, same_sequences};
 
 const EXAMPLES: &str = "\
 Examples:

@@ -26,8 +26,8 @@ use crate::cli::args::{Connect, block_on};
 use crate::cli::confirmation;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
-use crate::import::shell::ShellCommands;
-use crate::import::{PAGE_MAX, blocks, conflict, existing};
+use highwater_import::shell::ShellCommands;
+use highwater_import::{PAGE_MAX, blocks, conflict, existing};
 use tables::{exhaustion_table, list_table, table};
 
 const EXAMPLES: &str = "\

@@ -6,7 +6,7 @@ use highwater_common::wire::{AdvancedBody, SequenceBody, SequencesBody};
 use super::time::layout_and_end;
 use crate::cli::humanize::{short_duration, used_percent};
 use crate::cli::output::{Table, or_dash};
-use crate::import::margin::Margin;
+use highwater_import::margin::Margin;
 
 /// Formats a list of sequences, one per row.
 pub(super) fn list_table(listed: &SequencesBody) -> Table {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_server::sql::Dialect;
+use highwater_sql::Dialect;
 
 use super::super::columns;
 
@@ -43,7 +43,7 @@ const OPENINGS: [&str; 14] = [
 ];
 
 /// Returns the dialect if `head`, the start of a file, is SQL and not a list.
-pub(crate) fn detect(head: &str) -> Option<Dialect> {
+pub fn detect(head: &str) -> Option<Dialect> {
     let is_banner = |line: &&str| {
         // Only a version can follow, so that a list may have a comment with the same words.
         let mut rests = FRAMES

@@ -1,6 +1,6 @@
 //! Recognizes the column defaults that lease their ids from Highwater.
 
-use highwater_server::sql::{Cursor, Token, regclass};
+use highwater_sql::{Cursor, Token, regclass};
 
 use super::syntax;
 

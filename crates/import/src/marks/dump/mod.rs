@@ -17,10 +17,10 @@ mod tests;
 use std::io::{self, Read};
 
 use highwater_common::sequence::IdForm;
-use highwater_server::sql::{Cursor, Dialect, Tokens};
+use highwater_sql::{Cursor, Dialect, Tokens};
 
 use self::framing::Frames;
-pub(crate) use self::framing::detect;
+pub use self::framing::detect;
 use self::objects::{COLUMNS_MAX, Kind, Objects};
 use self::rows::Rows;
 use self::scanner::{Scanner, TEXT_BYTES_MAX};
@@ -35,7 +35,7 @@ const COUNTER_TABLES: [&str; 3] = ["leaf_alloc", "tiny_id_info", "hibernate_sequ
 /// The character sets in which the second byte of a character can look like a backslash.
 const UNSAFE_NAMES: [&str; 5] = ["big5", "cp932", "gb18030", "gbk", "sjis"];
 
-pub(crate) fn read(source: &mut dyn Read, dialect: Dialect, list: &mut List<'_>) -> io::Result<()> {
+pub fn read(source: &mut dyn Read, dialect: Dialect, list: &mut List<'_>) -> io::Result<()> {
     list.format = Format::Dump;
     let mut dump = Dump {
         scanner: Scanner::new(source, dialect),

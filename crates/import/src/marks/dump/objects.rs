@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use highwater_server::sql::Cursor;
+use highwater_sql::Cursor;
 
 use super::super::columns::Column;
 use super::super::counter::Counter;

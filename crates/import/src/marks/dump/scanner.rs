@@ -11,7 +11,7 @@
 
 use std::io::{self, ErrorKind, Read};
 
-use highwater_server::sql::Dialect;
+use highwater_sql::Dialect;
 
 use super::rows::Rows;
 

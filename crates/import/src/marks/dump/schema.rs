@@ -2,7 +2,7 @@
 //!
 //! Each function returns `None` if it does not understand the statement.
 
-use highwater_server::sql::{Cursor, Dialect, Token, regclass};
+use highwater_sql::{Cursor, Dialect, Token, regclass};
 
 use super::super::counter::Meaning;
 use super::leased::{self, LeasedDefault};

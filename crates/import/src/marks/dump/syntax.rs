@@ -1,7 +1,7 @@
 //! Parses the parts of statements that describe a counter, and passes over the rest.
 
 use highwater_common::wire::Column;
-use highwater_server::sql::{Cursor, Dialect, Token, Tokens, regclass};
+use highwater_sql::{Cursor, Dialect, Token, Tokens, regclass};
 
 use super::super::counter::{Counter, Meaning};
 

@@ -8,10 +8,10 @@ use super::super::{Mark, Purpose};
 use super::objects::COLUMNS_MAX;
 use super::*;
 
-const POSTGRES: &str = include_str!("../../../fuzz/corpus/marks/pg_dump");
-const POSTGRES_ROWS: &str = include_str!("../../../fuzz/corpus/marks/pg_dump_rows");
-const GUI: &str = include_str!("../../../fuzz/corpus/marks/gui_export");
-const MYSQL: &str = include_str!("../../../fuzz/corpus/marks/mysqldump");
+const POSTGRES: &str = include_str!("../../../../../fuzz/corpus/marks/pg_dump");
+const POSTGRES_ROWS: &str = include_str!("../../../../../fuzz/corpus/marks/pg_dump_rows");
+const GUI: &str = include_str!("../../../../../fuzz/corpus/marks/gui_export");
+const MYSQL: &str = include_str!("../../../../../fuzz/corpus/marks/mysqldump");
 
 fn parse(dialect: Dialect, mut source: impl Read) -> Result<(Vec<Mark>, Vec<String>), String> {
     let mut list = List::new("f", Purpose::Marks, Vec::new());

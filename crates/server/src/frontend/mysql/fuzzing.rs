@@ -4,7 +4,7 @@ use super::login::{self, Credentials};
 use super::packet::{self, HEADER_BYTES, Reader};
 use super::prepared::{self, PreparedStatements};
 use super::statement::Statement;
-use crate::frontend::sql::{Dialect, Tokens};
+use crate::frontend::sql::{Dialect, Tokens, tokenize};
 
 /// Fuzzes the parsers of packets, logins, statements and parameters. The input up to its first zero
 /// byte is also prepared as a statement, and the rest is bound to it.
@@ -30,7 +30,7 @@ pub fn mysql(bytes: &[u8]) {
 
     let mut parts = bytes.splitn(2, |byte| *byte == 0);
     let text = String::from_utf8_lossy(parts.next().unwrap_or_default());
-    for cursor in Tokens::new(&text, Dialect::Mysql)
+    for cursor in tokenize(&text, Dialect::Mysql)
         .iter()
         .flat_map(Tokens::statements)
     {

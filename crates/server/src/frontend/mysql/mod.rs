@@ -36,7 +36,7 @@ use self::state::State;
 use self::statement::Statement;
 use self::value::Value;
 use super::session::{ClientSession, Connection, Failure};
-use super::sql::{Dialect, Tokens};
+use super::sql::{Dialect, tokenize};
 
 /// The version that the server reports. Clients choose their features by its number.
 const SERVER_VERSION: &str = "8.4.0-highwater";
@@ -195,7 +195,7 @@ impl Client {
 
     /// Runs the statements of a text query until one fails.
     async fn query(&mut self, text: &str) -> Result<(), Stop> {
-        let tokens = Tokens::new(text, Dialect::Mysql).map_err(Error::from)?;
+        let tokens = tokenize(text, Dialect::Mysql).map_err(Error::from)?;
         let mut remaining = tokens.statements().count();
         if remaining == 0 {
             self.session

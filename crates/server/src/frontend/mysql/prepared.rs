@@ -11,7 +11,7 @@ use super::statement::Statement;
 use super::type_code;
 use super::value::Value;
 use crate::frontend::session::Failure;
-use crate::frontend::sql::{Dialect, Token, Tokens};
+use crate::frontend::sql::{Dialect, Token, tokenize};
 
 /// Maximum number of prepared statements on one connection.
 /// Test: `prepared_statements_are_limited_in_number_and_size`.
@@ -116,7 +116,7 @@ impl PreparedStatements {
 
 /// Parses a text that must have one statement. Also returns the number of its parameters.
 pub(super) fn parse(text: &str) -> Result<(Statement, usize), Error> {
-    let tokens = Tokens::new(text, Dialect::Mysql)?;
+    let tokens = tokenize(text, Dialect::Mysql)?;
     let mut statements = tokens.statements();
     let not_one_statement = || {
         let detail = "the text does not have exactly one statement";

@@ -11,7 +11,7 @@ use super::select::Rows;
 use super::statement::{PARAMETERS_MAX, Source, Statement};
 use super::value::{Format, Oid, TEXT, UNSPECIFIED, Value};
 use crate::frontend::session::{Failure, quoted};
-use crate::frontend::sql::{Cursor, Dialect, Tokens};
+use crate::frontend::sql::{Cursor, Dialect, tokenize};
 
 /// Maximum prepared statements of a connection.
 /// Test: `prepared_statements_and_portals_of_a_connection_are_limited`.
@@ -129,7 +129,7 @@ impl Backend {
             self.statements.remove(name);
         }
         let text = String::from_utf8_lossy(text);
-        let tokens = Tokens::new(&text, Dialect::Postgres)?;
+        let tokens = tokenize(&text, Dialect::Postgres)?;
         let mut statements = tokens.statements();
         let first = statements.next();
         if statements.next().is_some() {
@@ -291,7 +291,7 @@ impl Portal {
 /// Parses the text of a Query message. Text without a statement gives the empty statement.
 pub(super) fn parse_all(text: &[u8]) -> Result<Vec<Prepared>, Error> {
     let text = String::from_utf8_lossy(text);
-    let tokens = Tokens::new(&text, Dialect::Postgres)?;
+    let tokens = tokenize(&text, Dialect::Postgres)?;
     let mut cursors: Vec<_> = tokens.statements().map(Some).collect();
     if cursors.is_empty() {
         cursors.push(None);
@@ -310,7 +310,7 @@ fn is_copy_from_client(text: &[u8]) -> bool {
         }
         Some(())
     };
-    Tokens::new(&text, Dialect::Postgres)
+    tokenize(&text, Dialect::Postgres)
         .is_ok_and(|tokens| tokens.statements().find_map(is_copy).is_some())
 }
 

@@ -186,7 +186,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::frontend::sql::{Dialect, Tokens};
+    use crate::frontend::sql::{Dialect, tokenize};
 
     #[test]
     fn oversized_parameter_is_rejected() {
@@ -211,7 +211,7 @@ mod tests {
             dot in " ?\\. ?",
         ) {
             let text = parts.join(&dot);
-            let tokens = Tokens::new(&text, Dialect::Postgres).unwrap();
+            let tokens = tokenize(&text, Dialect::Postgres).unwrap();
             prop_assert_eq!(regclass(&text), tokens.statements().next().unwrap().object_name());
         }
 

@@ -331,10 +331,10 @@ impl Options {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::frontend::sql::{Dialect, Tokens};
+    use crate::frontend::sql::{Dialect, tokenize};
 
     fn action(text: &str) -> Result<Action, ProblemCode> {
-        let tokens = Tokens::new(text, Dialect::Postgres).unwrap();
+        let tokens = tokenize(text, Dialect::Postgres).unwrap();
         let parsed = Definition::parse(tokens.statements().next().unwrap()).unwrap();
         parsed
             .map(|found| found.action)

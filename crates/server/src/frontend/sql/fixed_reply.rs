@@ -27,7 +27,7 @@ impl<T> FixedReply<T> {
             return None;
         }
         replies.iter().find(|reply| {
-            let pattern = Tokens::parse(reply.pattern, statement.dialect);
+            let pattern = Tokens::parse(reply.pattern, statement.dialect());
             let pattern = pattern
                 .as_ref()
                 .and_then(|tokens| tokens.statements().next());
@@ -100,7 +100,7 @@ mod tests {
                 columns,
                 rows,
             }];
-            let tokens = Tokens::new(text, Dialect::Postgres).unwrap();
+            let tokens = Tokens::parse(text, Dialect::Postgres).unwrap();
 
             let found = FixedReply::find(&replies, tokens.statements().next().unwrap());
 

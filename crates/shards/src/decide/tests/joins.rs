@@ -3,8 +3,8 @@
 use highwater_common::sequence::{NUMBER_SAFE_MAX, Settings};
 
 use super::model::{BIGINT, INTEGER, Model, SMALLINT, native};
-use crate::postgres::decide::Wanted;
-use crate::postgres::state::record::SharedSettings;
+use crate::decide::Wanted;
+use crate::state::record::SharedSettings;
 
 /// The origin of the sequence in the cluster.
 #[derive(Debug, Clone, Copy)]

@@ -7,21 +7,19 @@ use std::num::NonZeroU64;
 use highwater_common::wire::SequenceBody;
 use serde_json::json;
 
-use crate::import::existing::Existing;
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::decision::Decision;
-use crate::postgres::decide::group::group_keys;
-use crate::postgres::decide::margin::Counter;
-use crate::postgres::decide::ranges::bounds;
-use crate::postgres::decide::reading::{Positions, Reading};
-use crate::postgres::error::Finding;
-use crate::postgres::state::buffer::Mode;
-use crate::postgres::state::database::{Database, Setup, ShardId};
-use crate::postgres::state::keys::{Key, LocalSequence, Reference, Source};
-use crate::postgres::state::record::{
-    LocalRecord, NativeRange, SequenceRecord, ShardRecord, SharedSettings,
-};
-use crate::postgres::state::survey::Survey;
+use crate::decide::Wanted;
+use crate::decide::decision::Decision;
+use crate::decide::group::group_keys;
+use crate::decide::margin::Counter;
+use crate::decide::ranges::bounds;
+use crate::decide::reading::{Positions, Reading};
+use crate::error::Finding;
+use crate::state::buffer::Mode;
+use crate::state::database::{Database, Setup, ShardId};
+use crate::state::keys::{Key, LocalSequence, Reference, Source};
+use crate::state::record::{LocalRecord, NativeRange, SequenceRecord, ShardRecord, SharedSettings};
+use crate::state::survey::Survey;
+use highwater_import::existing::Existing;
 
 pub(super) const SMALLINT: u64 = (1 << 15) - 1;
 pub(super) const INTEGER: u64 = (1 << 31) - 1;

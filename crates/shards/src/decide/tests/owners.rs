@@ -1,9 +1,9 @@
 //! Tests of the rule that a range has one owner, at a known address.
 
 use super::model::{BIGINT, Model, Shard, native, warnings};
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::ranges::Defect;
-use crate::postgres::error::Finding;
+use crate::decide::Wanted;
+use crate::decide::ranges::Defect;
+use crate::error::Finding;
 
 const OLD_ADDRESS: &str = "db0:5432/shop";
 

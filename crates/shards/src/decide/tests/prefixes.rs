@@ -1,7 +1,7 @@
 //! Tests of `--prefix` for keys that already have a sequence without it.
 
 use super::model::{INTEGER, Model, native, warnings};
-use crate::postgres::decide::Wanted;
+use crate::decide::Wanted;
 
 type Event = fn(&mut Model);
 

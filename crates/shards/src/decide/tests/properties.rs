@@ -5,8 +5,8 @@ use proptest::sample::Index;
 use proptest::test_runner::RngSeed;
 
 use super::model::{BIGINT, INTEGER, Model, range_of};
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::unused::overlap;
+use crate::decide::Wanted;
+use crate::decide::unused::overlap;
 
 /// The number in which a copy differs from its original.
 #[derive(Debug, Clone, Copy)]

@@ -1,8 +1,8 @@
 //! Tests of the sizes of ranges, in the order of the manual.
 
 use super::model::{BIGINT, INTEGER, Model, SMALLINT, native, range_of, warnings};
-use crate::postgres::decide::Wanted;
-use crate::postgres::decide::range_size::WIDE_RANGE_IDS;
+use crate::decide::Wanted;
+use crate::decide::range_size::WIDE_RANGE_IDS;
 
 #[test]
 fn usual_size_follows_the_key_and_needs_no_warning() {

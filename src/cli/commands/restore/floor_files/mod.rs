@@ -15,7 +15,7 @@ use crate::cli::error::CliError;
 use crate::cli::input::{HEAD_BYTES, Input, decode, display_name};
 use crate::cli::mark_files::read_floors;
 use crate::cli::output::Output;
-use crate::marks::dump;
+use highwater_import::marks::dump;
 
 /// Adds the floors in a file or a data directory, and prints any warnings. `unpacked` is the content
 /// of a file from an archive.

@@ -233,10 +233,10 @@ fn reset(cursor: &mut Cursor<'_>) -> Option<Statement> {
 mod tests {
     use super::*;
     use crate::frontend::postgres::value::{BOOL, INT2, INT4, INT8, REGCLASS, TEXT};
-    use crate::frontend::sql::{Dialect, Tokens};
+    use crate::frontend::sql::{Dialect, tokenize};
 
     fn parse(text: &str, mut types: Vec<Oid>) -> Result<Vec<Oid>, &'static str> {
-        let tokens = Tokens::new(text, Dialect::Postgres).unwrap();
+        let tokens = tokenize(text, Dialect::Postgres).unwrap();
         let parsed = Statement::parse(tokens.statements().next().unwrap(), &mut types);
         parsed.map(|_| types).map_err(|error| error.state)
     }
@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn error_for_too_many_columns_names_the_limit() {
         let text = format!("SELECT 1{}", ",1".repeat(32));
-        let tokens = Tokens::new(&text, Dialect::Postgres).unwrap();
+        let tokens = tokenize(&text, Dialect::Postgres).unwrap();
 
         let parsed = Statement::parse(tokens.statements().next().unwrap(), &mut Vec::new());
 
