@@ -28,6 +28,7 @@ const LEASE_ERRORS: &[ProblemCode] = &[
     Exhausted,
     KeyReused,
     TooManySequences,
+    UpgradeUnfinished,
     Quota,
 ];
 
