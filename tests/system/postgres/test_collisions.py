@@ -102,6 +102,17 @@ class HarmlessRuns(Collisions):
 
                 self.assert_only_warns(*shards)
 
+    def test_column_that_only_one_shard_has_is_not_compared(self):
+        shards = self.migrated("--native", seeded("name text DEFAULT 'open'"))
+        shards[0].run("ALTER TABLE photos_new ADD rank int DEFAULT 1")
+
+        self.assert_only_warns(*shards)
+
+    def test_unrelated_table_of_the_same_name_only_warns(self):
+        other = seeded("action text DEFAULT 'setup'").replace("photos_new", "audit.photos_new")
+
+        self.assert_only_warns(*self.migrated("--native", f"CREATE SCHEMA audit; {other}", before=COLLIDING))
+
     def test_seed_that_a_default_refers_to_only_warns_about_its_uuid(self):
         self.assert_only_warns(*self.migrated("--native", f"{seeded(RANDOM_UUID)}; {REFERRING_DEFAULT}"))
 
@@ -144,6 +155,12 @@ class NewKeys(Collisions):
                 shards[1].run(f"DROP TABLE photos_new; {COLLIDING}")
 
                 self.assert_fails_once(*shards)
+
+    def test_common_columns_are_compared_during_a_staggered_migration(self):
+        shards = self.migrated("--native", COLLIDING)
+        shards[0].run("ALTER TABLE photos_new ADD rank int")
+
+        self.assert_fails_once(*shards)
 
     def test_problem_names_an_id_whose_rows_differ(self):
         seeds = "INSERT INTO photos_new (name) SELECT 'seed' FROM generate_series(1, 999)"

@@ -91,8 +91,16 @@ pub(crate) struct Sample {
 #[derive(Debug)]
 pub(crate) struct Rows {
     pub(crate) state: KeyState,
-    /// A hash of the rows of each id.
-    pub(crate) hashes: BTreeMap<u64, String>,
+    /// A hash of the values in each cell.
+    pub(crate) hashes: BTreeMap<Cell, String>,
+}
+
+/// One column of the rows that have one id. Tables are compared only in the columns that both have,
+/// because a migration reaches the shards one at a time.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Cell {
+    pub(crate) id: u64,
+    pub(crate) column: String,
 }
 
 /// The evidence that a local key shares ids with another table.
@@ -164,14 +172,14 @@ pub(crate) fn repeated_ids<'a>(samples: impl Iterator<Item = &'a Sample>) -> BTr
 /// Returns the lowest id under which a new key and another table store different rows.
 pub(crate) fn first_collision(tables: &[Rows]) -> Option<u64> {
     let mut versions: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for (id, hash) in tables.iter().flat_map(|table| &table.hashes) {
-        versions.entry(id).or_default().insert(hash);
+    for (cell, hash) in tables.iter().flat_map(|table| &table.hashes) {
+        versions.entry(cell).or_default().insert(hash);
     }
     let new = tables.iter().filter(|table| table.state == KeyState::New);
     new.flat_map(|table| table.hashes.keys())
-        .filter(|id| versions.get(id).is_some_and(|hashes| hashes.len() > 1))
+        .filter(|cell| versions.get(cell).is_some_and(|hashes| hashes.len() > 1))
+        .map(|cell| cell.id)
         .min()
-        .copied()
 }
 
 /// Returns the lowest id that is in a span of a local key and in another span.
@@ -248,7 +256,11 @@ mod tests {
     }
 
     fn rows(state: KeyState, hashes: &[(u64, &str)]) -> Rows {
-        let hashes = hashes.iter().map(|&(id, hash)| (id, hash.to_owned()));
+        let cell = |id| Cell {
+            id,
+            column: "name".to_owned(),
+        };
+        let hashes = hashes.iter().map(|&(id, hash)| (cell(id), hash.to_owned()));
         Rows {
             state,
             hashes: hashes.collect(),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::decide::overlap::{KeyState, SAMPLED_IDS, Sample};
+use crate::decide::overlap::{Cell, KeyState, SAMPLED_IDS, Sample};
 use crate::error::Error;
 use crate::shard::Shard;
 use crate::sql::{self, identifier, literal};
@@ -25,30 +25,34 @@ pub(crate) async fn ids(shard: &Shard, key: &Key, state: KeyState) -> Result<Sam
     Ok(shard.read(&query).await?.pop().unwrap_or_default())
 }
 
-/// Returns a hash of the rows that a table stores under each of these ids.
+/// Returns a hash of each compared column that a table stores under each of these ids.
 pub(crate) async fn hashes(
     shard: &Shard,
     key: &Key,
     ids: &[u64],
-) -> Result<BTreeMap<u64, String>, Error> {
+) -> Result<BTreeMap<Cell, String>, Error> {
     if ids.is_empty() {
         return Ok(BTreeMap::new());
     }
     let query = sql::COMPARED_COLUMNS.replace("$1::", &format!("{}::", literal(&key.relation)));
-    let names: Vec<String> = shard.read(&query).await?;
-    let others = names.iter().filter(|name| **name != key.column);
-    let values = Vec::from_iter(others.map(|name| identifier(name))).join(", ");
-    let column = identifier(&key.column);
+    let mut names: Vec<String> = shard.read(&query).await?;
+    names.retain(|name| *name != key.column);
     // Unlike JSON, the text of a row accepts every value, and calls no cast that the table's owner
     // has defined. A key need not be unique, and a sum does not depend on the order of its rows.
+    let sum = |name: &String| format!("sum(hashtextextended(ROW({})::text, 0))", identifier(name));
+    let sums = Vec::from_iter(names.iter().map(sum)).join(", ");
+    let column = identifier(&key.column);
     let query = format!(
         "{OUTPUT_SETTINGS};
-         SELECT json_build_array({column}::bigint, sum(hashtextextended(ROW({values})::text, 0))::text)
+         SELECT json_build_array({column}::bigint, ARRAY[{sums}]::text[])
          FROM {} WHERE {column} = ANY ({}::bigint[]) GROUP BY {column}",
         key.relation,
         sql::array(ids)
     );
-    Ok(BTreeMap::from_iter(
-        shard.read::<(u64, String)>(&query).await?,
-    ))
+    let mut hashes = BTreeMap::new();
+    for (id, sums) in shard.read::<(u64, Vec<String>)>(&query).await? {
+        let cells = names.iter().cloned().map(|column| Cell { id, column });
+        hashes.extend(cells.zip(sums));
+    }
+    Ok(hashes)
 }
