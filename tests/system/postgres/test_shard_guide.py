@@ -505,6 +505,24 @@ class Token(Pages):
         self.assertRaises(errors.InsufficientPrivilege, self.sql, options, user="checker")
         self.assertEqual(self.sql(f"{options}s", user="checker"), [None, None])
 
+    def test_documented_roles_dump_and_check_a_table_with_row_level_security(self):
+        token = self.convert()
+        self.sql("ALTER TABLE photos ENABLE ROW LEVEL SECURITY")
+        ids = self.sql(INSERT)
+        self.create_checker()
+        self.sql(block(RUNBOOKS, "Protect the token"), user="postgres")
+        self.server.run(span(RUNBOOKS, "CREATE ROLE dumper"))
+        self.addCleanup(self.server.run, "DROP ROLE dumper")
+        ((dump, _),) = commands(block(RUNBOOKS, "Protect the token", "console"))
+
+        self.assertIn("row-level security", self.shell(dump, code=1).screen)
+        self.shell(dump.replace("pg_read_all_data", "dumper"))
+
+        lines = (self.home / "shard1.sql").read_text()
+        self.assertIn(f"\n{ids[0]}\n", lines)
+        self.assertNotIn(token, lines)
+        self.assertNotIn("warning", self.shell(f"PGUSER=checker; {CHECK}").screen)
+
     def test_documented_role_checks_native_shards_without_the_first_statement(self):
         self.shell(f"{CONVERT} --native")
         self.create_checker()

@@ -172,8 +172,8 @@ fn problem(key: &Key, id: u64) -> Finding {
     let what = format!("{key} has counted locally, and different rows now have the id {id}");
     let hint = format!(
         "the conversion prevents further repeats, but changes no stored id; see {RUNBOOK}; a lookup \
-         table with the same entries on all shards needs no repair, but mark it as local before its \
-         conversion, as in COMMENT ON TABLE {} IS 'highwater: local';",
+         table with the same entries on all shards needs no repair; mark such a table as local in \
+         the migration that creates it, as in COMMENT ON TABLE {} IS 'highwater: local';",
         key.relation
     );
     Finding::new(what, hint).risking(Risk::RepeatedIds)

@@ -240,8 +240,8 @@ fn shard_warnings(survey: &Survey, sequences: &[PlannedSequence<'_>]) -> Vec<Fin
     let buffered = buffered.filter_map(|it| it.group.part(shard));
     if shard.setup.has_stand_in && buffered.clone().next().is_some() {
         let what = "this database has the stand-in, and will lease from the cluster";
-        let hint = "do not convert a test or staging copy; otherwise stop its writers until the \
-            command ends, and import each sequence that it uses and that this plan does not list";
+        let hint = "do not convert a staging copy with production's cluster; otherwise stop its \
+            writers until the command ends, and import each sequence that it uses and that this plan does not list";
         warnings.push(Finding::new(what, hint));
     }
     let added: i64 = buffered
