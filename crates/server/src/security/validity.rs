@@ -1,8 +1,11 @@
 //! Reads the expiry time from a DER certificate. rustls checks that time but does not expose it.
 
 use highwater_common::trust;
+use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
 use x509_cert::der::{Decode as _, SliceReader};
-use x509_cert::{Certificate, TbsCertificate};
+
+/// The signed fields of a certificate. `Raw` accepts a serial number of any length, as rustls does.
+type Fields = TbsCertificateInner<Raw>;
 
 /// Returns the certificate's `notAfter` time in Unix seconds, or `None` if the bytes are not a
 /// certificate (RFC 5280 §4.1).
@@ -29,12 +32,12 @@ pub(super) fn ca_expiry(chain: &[u8], trusted: &[u8]) -> Option<i64> {
 }
 
 /// Returns the signed fields of the certificate with which the bytes begin.
-fn parse(certificate: &[u8]) -> Option<TbsCertificate> {
+fn parse(certificate: &[u8]) -> Option<Fields> {
     let mut reader = SliceReader::new(certificate).ok()?;
-    Some(Certificate::decode(&mut reader).ok()?.tbs_certificate)
+    Some(CertificateInner::decode(&mut reader).ok()?.tbs_certificate)
 }
 
-fn not_after(certificate: &TbsCertificate) -> Option<i64> {
+fn not_after(certificate: &Fields) -> Option<i64> {
     let since_epoch = certificate.validity.not_after.to_unix_duration();
     since_epoch.as_secs().try_into().ok()
 }
@@ -65,6 +68,16 @@ mod tests {
         ] {
             assert_eq!(expiry(&certificate_until(year)), Some(not_after), "{year}");
         }
+    }
+
+    #[test]
+    fn serial_number_may_be_longer_than_the_standard_allows() {
+        let mut params = rcgen::CertificateParams::default();
+        params.serial_number = Some(vec![1; 32].into());
+        params.not_after = rcgen::date_time_ymd(2040, 1, 1);
+        let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+
+        assert_eq!(expiry(certificate.unwrap().der()), Some(2_208_988_800));
     }
 
     #[test]
