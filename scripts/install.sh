@@ -175,7 +175,7 @@ install_bench_packages() {
     command -v protoc >/dev/null || wanted+=(protobuf-compiler)
     [[ -d /usr/include/google/protobuf ]] || wanted+=(libprotobuf-dev)
     command -v setpriv >/dev/null || wanted+=(util-linux)
-    case ,$1, in *,etcd,*) command -v etcd >/dev/null || wanted+=(etcd-server) ;; esac
+    case ,$1, in *,etcd,*) command -v mmdebstrap >/dev/null || wanted+=(mmdebstrap) ;; esac
     case ,$1, in *,postgres,*) compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || wanted+=(postgresql) ;; esac
     case ,$1, in *,mariadb,*) [[ -x /usr/sbin/mariadbd ]] || wanted+=(mariadb-server-core) ;; esac
     local peers=bench/target/peers
@@ -200,6 +200,17 @@ install_bench_packages() {
     if [[ $tsoracle == missing ]]; then
         install_tsoracle "$PWD/$peers"
     fi
+    if [[ ,$1, == *,etcd,* && ! -x $peers/bin/etcd ]]; then
+        install_etcd "$PWD/$peers"
+    fi
+}
+
+# install_etcd DIRECTORY: unpacks etcd 3.5 from Debian 13, whose binary also runs on Debian 12.
+# Debian 12 and conda-forge have only 3.4.
+install_etcd() {
+    mkdir -p "$1/bin"
+    mmdebstrap --variant=extract --include=etcd-server --format=tar trixie - |
+        tar --extract --directory "$1" --strip-components 2 ./usr/bin/etcd
 }
 
 # install_tsoracle DIRECTORY: builds tsoracle. With micromamba it links a prebuilt RocksDB, because
