@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::checker::{Marks, Received};
+use crate::disk::Disk;
 use crate::error::BenchError;
 use crate::load::{Observations, Workers};
 use crate::machine;
@@ -28,6 +29,8 @@ const TURN: Duration = Duration::from_millis(100);
 pub(crate) struct Bench<'p> {
     pub(crate) plan: &'p Plan,
     pub(crate) directory: PathBuf,
+    /// The disk of the Highwater and Redis nodes that are created next.
+    pub(crate) disk: Disk,
     /// The highest values received so far, by counter.
     marks: BTreeMap<&'static str, Marks>,
     begun: Instant,
@@ -39,6 +42,7 @@ impl<'p> Bench<'p> {
         Ok(Self {
             plan,
             directory: directory.to_owned(),
+            disk: Disk::Real,
             marks: BTreeMap::new(),
             begun: Instant::now(),
             results: Results {
@@ -58,6 +62,10 @@ impl<'p> Bench<'p> {
 
     pub(crate) fn record(&mut self, sample: Sample) {
         self.results.samples.push(sample);
+    }
+
+    pub(crate) fn results(&self) -> &Results {
+        &self.results
     }
 
     pub(crate) fn record_version(&mut self, name: &str, version: &str) {

@@ -55,6 +55,10 @@ pub(crate) enum BenchError {
     NoGrant { subject: Subject, within: Duration },
     #[error("no leader was elected within {} s", within.as_secs())]
     NoLeader { within: Duration },
+    #[error(
+        "{subject:?} responded faster than one simulated fsync; its program must be linked dynamically"
+    )]
+    NotSimulated { subject: Subject },
     #[error("a node built no snapshot during the snapshot benchmark; increase --secs")]
     NoSnapshot,
     #[error("the nodes stored only {keys} idempotency keys within the time limit; reduce --keys")]

@@ -10,6 +10,7 @@ mod bench;
 mod checker;
 mod clients;
 mod delay;
+mod disk;
 mod docs;
 mod error;
 mod failover;
@@ -31,6 +32,7 @@ mod round_trip;
 mod rounds;
 mod sequences;
 mod shards;
+mod simulated_disks;
 mod sizing;
 mod usage;
 
@@ -74,8 +76,12 @@ fn run(plan: &Plan) -> Result<(), BenchError> {
     let mut directories = Vec::new();
     for &part in plan.parts() {
         log_progress(&format!("part: {}", part.name()));
-        let directory =
-            tempfile::tempdir().map_err(BenchError::file("a temporary directory", "create"))?;
+        let parent = match part {
+            Part::SimulatedDisks => disk::MEMORY.into(),
+            _ => std::env::temp_dir(),
+        };
+        let directory = tempfile::tempdir_in(&parent);
+        let directory = directory.map_err(BenchError::file(parent, "create a directory in"))?;
         let mut bench = Bench::new(plan, directory.path())?;
         let measured = runtime.block_on(measure(part, &mut bench));
         bench.record_failure(measured);
@@ -112,6 +118,7 @@ async fn measure(part: Part, bench: &mut Bench<'_>) -> Result<(), BenchError> {
         Part::Load => rounds::run(bench).await,
         Part::Releases => releases::run(bench).await,
         Part::RoundTrip => round_trip::run(bench).await,
+        Part::SimulatedDisks => simulated_disks::run(bench).await,
         Part::Failover => failover::run(bench).await,
         Part::Memory => memory::run(bench).await,
         Part::Sizing => sizing::run(bench).await,

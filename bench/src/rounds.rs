@@ -28,7 +28,7 @@ pub(crate) async fn run(bench: &mut Bench<'_>) -> Result<(), BenchError> {
             if system == System::Limits {
                 limits(bench, round)?;
             }
-            let measured = measure(bench, peer.as_mut(), round).await;
+            let measured = measure(bench, peer.as_mut(), round, duration).await;
             systems.extend(bench.record_failure(measured).map(|()| (system, peer)));
         }
     }
@@ -51,7 +51,13 @@ fn limits(bench: &mut Bench<'_>, round: u32) -> Result<(), BenchError> {
     Ok(())
 }
 
-async fn measure(bench: &mut Bench<'_>, peer: &mut dyn Peer, round: u32) -> Result<(), BenchError> {
+/// Starts a system, measures each load for which `duration` returns a time, and stops it.
+pub(crate) async fn measure(
+    bench: &mut Bench<'_>,
+    peer: &mut dyn Peer,
+    round: u32,
+    duration: fn(&Plan, Work) -> Option<Duration>,
+) -> Result<(), BenchError> {
     let servers = peers::start(peer).await?;
     for offer in &peer.offers(peers::leader(peer).await?) {
         let concurrencies = bench.plan.conc.iter();

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use super::postgres::PostgresSource;
 use super::{Offer, Peer, PeerFuture, production, redis};
 use crate::delay;
+use crate::disk::Disk;
 use crate::error::BenchError;
 use crate::http::{Credentials, HttpConnection, authorization, request};
 use crate::leases::{HttpSource, RequestKind};
@@ -48,6 +49,7 @@ pub(crate) enum Setup {
 pub(crate) struct Highwater {
     program: PathBuf,
     setup: Setup,
+    disk: Disk,
     directory: PathBuf,
     file: PathBuf,
     nodes: [Node; NODES],
@@ -95,6 +97,7 @@ impl Highwater {
     pub(super) fn new(
         program: PathBuf,
         setup: Setup,
+        disk: Disk,
         directory: PathBuf,
     ) -> Result<Self, BenchError> {
         let nodes = [Node::new()?, Node::new()?, Node::new()?];
@@ -114,6 +117,7 @@ impl Highwater {
         let mut cluster = Self {
             program,
             setup,
+            disk,
             directory,
             file,
             nodes,
@@ -269,6 +273,15 @@ impl Highwater {
         vec![self.main_offer(leader), cached, batch]
     }
 
+    /// Returns the main operation with all workers at the leader, as those of Redis are at its
+    /// primary.
+    fn leader_offer(&self, leader: usize) -> Offer {
+        Offer {
+            subject: Subject::HighwaterLeader,
+            ..self.http_offer(SEQUENCE, vec![self.api(leader)])
+        }
+    }
+
     /// Returns the HTTP operations whose workers all connect to the leader, or all to a follower.
     fn single_node_offers(&self, leader: usize) -> Vec<Offer> {
         let offers = |sequence| {
@@ -343,6 +356,7 @@ impl Peer for Highwater {
     fn start(&self, node: usize) -> Result<Server, BenchError> {
         let id = node + 1;
         let mut command = process::command(&self.program, User::Own);
+        self.disk.attach(&mut command);
         command.arg("serve").arg("--cluster").arg(&self.file);
         command.arg("--require-init=false");
         command.args(["--node", &id.to_string(), "--data-dir"]);
@@ -406,7 +420,12 @@ impl Peer for Highwater {
 
     fn offers(&self, leader: usize) -> Vec<Offer> {
         match self.setup {
-            Setup::Http | Setup::Production => self.spread_offers(leader),
+            Setup::Http => {
+                let mut offers = self.spread_offers(leader);
+                offers.push(self.leader_offer(leader));
+                offers
+            }
+            Setup::Production => self.spread_offers(leader),
             Setup::Previous | Setup::Shards => vec![self.main_offer(leader)],
             Setup::Protocols => self.protocol_offers(leader),
             Setup::Delayed(round_trip) => {

@@ -190,7 +190,7 @@ pub(crate) fn highwater(bench: &mut Bench<'_>, setup: Setup) -> Result<Highwater
         _ => &bench.plan.dist,
     };
     let directory = prepare(bench, "Highwater", binary)?;
-    Highwater::new(binary.clone(), setup, directory)
+    Highwater::new(binary.clone(), setup, bench.disk.clone(), directory)
 }
 
 /// Creates an etcd cluster with a new data directory, and records its version.
@@ -206,7 +206,8 @@ pub(crate) fn postgres(bench: &mut Bench<'_>) -> Result<postgres::Postgres, Benc
 
 /// Creates a Redis server with a new data directory, and records its version.
 pub(crate) fn redis(bench: &mut Bench<'_>, durability: Durability) -> Result<Redis, BenchError> {
-    Redis::new(prepare(bench, "Redis", "redis-server")?, durability)
+    let directory = prepare(bench, "Redis", "redis-server")?;
+    Redis::new(bench.disk.clone(), directory, durability)
 }
 
 /// Records the version of a binary and returns a new directory for its data. The version is the

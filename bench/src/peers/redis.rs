@@ -7,6 +7,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpStream;
 
 use super::{Offer, Peer, PeerFuture};
+use crate::disk::Disk;
 use crate::error::BenchError;
 use crate::leases::Naming;
 use crate::load::{Connection, Fault, Grant, LoadFuture, Source};
@@ -36,15 +37,21 @@ pub(crate) enum Durability {
 }
 
 pub(crate) struct Redis {
+    disk: Disk,
     directory: PathBuf,
     durability: Durability,
     pub(crate) address: SocketAddr,
 }
 
 impl Redis {
-    pub(super) fn new(directory: PathBuf, durability: Durability) -> Result<Self, BenchError> {
+    pub(super) fn new(
+        disk: Disk,
+        directory: PathBuf,
+        durability: Durability,
+    ) -> Result<Self, BenchError> {
         let address = process::free_address()?;
         Ok(Self {
+            disk,
             directory,
             durability,
             address,
@@ -96,6 +103,7 @@ impl Peer for Redis {
 
     fn start(&self, node: usize) -> Result<Server, BenchError> {
         let mut command = process::command("redis-server", User::Own);
+        self.disk.attach(&mut command);
         let mut port = self.address.port().to_string();
         if node > 0 {
             command.args(["--replicaof", "127.0.0.1", &port]);

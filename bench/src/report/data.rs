@@ -20,6 +20,10 @@ pub(crate) const AGENT_BATCH: u64 = 1000;
 /// The round trip between delayed nodes, and the numbers of workers that it is measured with.
 pub(crate) const ROUND_TRIP_MS: u64 = 20;
 pub(crate) const ROUND_TRIP_WORKERS: [usize; 2] = [1, 16];
+/// The duration of an fsync on a simulated disk.
+pub(crate) const SIMULATED_FSYNC: Duration = Duration::from_millis(1);
+/// The duration of a load on simulated disks, as a multiple of `--secs`.
+pub(crate) const SIMULATED_FACTOR: u32 = 3;
 
 /// The latest results of each part.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -35,6 +39,7 @@ pub(crate) enum Part {
     Sequences,
     Releases,
     RoundTrip,
+    SimulatedDisks,
     Failover,
     Memory,
     Sizing,
@@ -45,11 +50,12 @@ pub(crate) enum Part {
 
 impl Part {
     /// The parts in the order of a run. `sequences` follows `load`, with which it is compared.
-    pub(crate) const ALL: [Self; 10] = [
+    pub(crate) const ALL: [Self; 11] = [
         Self::Load,
         Self::Sequences,
         Self::Releases,
         Self::RoundTrip,
+        Self::SimulatedDisks,
         Self::Failover,
         Self::Memory,
         Self::Sizing,
@@ -64,6 +70,7 @@ impl Part {
             Self::Load => "load",
             Self::Releases => "releases",
             Self::RoundTrip => "round-trip",
+            Self::SimulatedDisks => "simulated-disks",
             Self::Failover => "failover",
             Self::Memory => "memory",
             Self::Sizing => "sizing",
@@ -129,6 +136,8 @@ impl About {
 pub(crate) enum Subject {
     /// Three nodes, over HTTP.
     Highwater,
+    /// The same, with all workers connected to the leader.
+    HighwaterLeader,
     HighwaterCached,
     /// With TLS, a token, the peer secret and the grant log.
     Production,
@@ -159,8 +168,9 @@ pub(crate) enum Subject {
 
 impl Subject {
     /// The subjects of the throughput table, in order. See `Results::published_subjects`.
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Highwater,
+        Self::HighwaterLeader,
         Self::HighwaterCached,
         Self::Production,
         Self::ProductionCached,
@@ -174,18 +184,28 @@ impl Subject {
         Self::Handler,
     ];
     /// The pairs of the page's first comparison.
-    pub(crate) const HEADLINE_PAIRS: [[Self; 2]; 3] = [
+    pub(crate) const HEADLINE_PAIRS: [[Self; 2]; 4] = [
         [Self::Highwater, Self::EtcdPut],
         [Self::Highwater, Self::Tsoracle],
+        [Self::HighwaterLeader, Self::Highwater],
         [Self::Production, Self::Highwater],
     ];
     pub(crate) const REPLICATED_REDIS: [Self; 2] =
         [Self::RedisWaitPipelined, Self::RedisWaitSeparate];
+    /// The subjects that are measured on simulated disks, in the order of their table.
+    pub(crate) const ON_SIMULATED_DISKS: [Self; 5] = [
+        Self::Redis,
+        Self::RedisWaitPipelined,
+        Self::RedisWaitSeparate,
+        Self::HighwaterLeader,
+        Self::RedisListener,
+    ];
 
     /// Returns the name shown in tables.
     pub(crate) const fn title(self) -> &'static str {
         match self {
             Self::Highwater => "Highwater",
+            Self::HighwaterLeader => "Highwater, workers at the leader",
             Self::HighwaterCached => "Highwater, cached sequence",
             Self::Production => "Highwater, production",
             Self::ProductionCached => "Highwater, production, cached sequence",

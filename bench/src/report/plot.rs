@@ -17,8 +17,8 @@ const NAME_DISTANCE: f64 = 17.0;
 
 /// A color-blind-safe palette. The first color is Highwater's.
 const COLOURS: [&str; Subject::ALL.len()] = [
-    "#d55e00", "#8c3c00", "#e69f00", "#000000", "#0072b2", "#009e73", "#cc79a7", "#56b4e9",
-    "#7da7c4", "#b8960c", "#8a8a3c", "#555555",
+    "#d55e00", "#f4a582", "#8c3c00", "#e69f00", "#000000", "#0072b2", "#009e73", "#cc79a7",
+    "#56b4e9", "#7da7c4", "#b8960c", "#8a8a3c", "#555555",
 ];
 
 /// One subject's medians, by increasing concurrency.

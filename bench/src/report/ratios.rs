@@ -2,7 +2,8 @@
 
 use super::availability::outage;
 use super::data::{
-    Failure, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, Sample, Subject, WORKERS, Work,
+    Failure, PIPELINE, ROUND_TRIP_MS, ROUND_TRIP_WORKERS, Results, SIMULATED_FACTOR,
+    SIMULATED_FSYNC, Sample, Subject, WORKERS, Work,
 };
 use super::figures::{Spread, number, p50_ms, rate, ratio};
 use super::markdown::{captioned, cell, row, table};
@@ -125,6 +126,38 @@ pub(super) fn protocols(results: &Results) -> String {
     let caption = "The same workers use Highwater's [listeners](../guide/protocols.md) and the original systems. One server\n\
         stores a grant on 1 disk. Highwater and [replicated Redis](#replicated-redis) store it on 2 of 3.";
     captioned(caption, &rows)
+}
+
+/// Compares Highwater with Redis while each node has its own simulated disk.
+pub(super) fn simulated_disks(results: &Results) -> String {
+    let mut rows = vec![row([
+        "System",
+        "c",
+        "Grants/s",
+        "Relative to one server",
+        "Relative to replicated Redis",
+    ])];
+    for workers in [1, WORKERS] {
+        let redis = Work::plain(Subject::Redis, workers);
+        for subject in Subject::ON_SIMULATED_DISKS {
+            if let rates @ Some(_) = results.spread(Work { subject, ..redis }, rate) {
+                rows.push(vec![
+                    subject.title().to_owned(),
+                    workers.to_string(),
+                    cell(rates),
+                    ratio(rates, results.spread(redis, rate)).unwrap_or_default(),
+                    ratio(rates, replicated_redis(results, redis)).unwrap_or_default(),
+                ]);
+            }
+        }
+    }
+    let caption = format!(
+        "These results are simulated. Each node keeps its files in memory, and each fsync takes {} ms, so that no node\n\
+        waits for the fsync of another. A load lasts {} s.",
+        SIMULATED_FSYNC.as_millis(),
+        results.about.seconds(SIMULATED_FACTOR),
+    );
+    captioned(&caption, &rows)
 }
 
 /// Compares the latency of concurrent workers with that of one worker, between delayed nodes.

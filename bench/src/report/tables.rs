@@ -24,6 +24,10 @@ pub(crate) fn tables(run: &Run) -> String {
             "Redis and PostgreSQL protocols",
             of(Part::Load, ratios::protocols),
         ),
+        (
+            "Simulated disks",
+            of(Part::SimulatedDisks, ratios::simulated_disks),
+        ),
         ("Failover", of(Part::Failover, availability::failovers)),
         ("Fairness", of(Part::Fairness, fairness::fairness)),
         ("Memory", of(Part::Memory, resources::memory)),
