@@ -45,9 +45,10 @@ class Migrations(Shards):
         return self.shell(f"{command}; code=$?; echo exit code $code; test $code = {code}")
 
     def for_each(self, scripts, check):
-        """Calls `check(script)` with new tables and a new cluster for each script."""
+        """Calls `check(script)` with new tables and a new cluster for each distinct script."""
         assert scripts, "tests/compat has no copy of the script"
-        for number, script in enumerate(scripts):
+        distinct = {script.read_bytes(): script for script in scripts}
+        for number, script in enumerate(distinct.values()):
             if number > 0:
                 self.doCleanups()
                 self.setUp()

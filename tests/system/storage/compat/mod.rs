@@ -511,6 +511,15 @@ async fn column_default_of_converted_databases_survives_an_upgrade() {
     assert_passes("test_released_shards").await;
 }
 
+#[tokio::test]
+#[ignore = "repeats the formats of another release: run scripts/test-release"]
+async fn column_default_of_converted_databases_survives_an_upgrade_from_the_other_releases() {
+    if !enter_private_network() {
+        return;
+    }
+    assert_passes("test_released_shards.repeated_formats").await;
+}
+
 #[test]
 fn interface_still_has_every_name_and_code() {
     let output = Command::new("python3")
