@@ -98,8 +98,10 @@ async fn handles_report_leases_failures_waits_and_unused_ids() {
     let photos = client.sequence("photos").unwrap();
     photos.next_id().await.unwrap();
     photos.close().await;
-    let albums = client.sequence("albums").unwrap();
-    albums.next_id().await.unwrap_err();
+    // This call waits before its lease starts. `next_id` starts the lease first, so a rejection could
+    // arrive before it waits, and it would then need a second lease.
+    let albums = client.sequence_builder("albums").max_age(Duration::ZERO);
+    albums.open().unwrap().next_ids(1).await.unwrap_err();
 
     let expected = [
         ("highwater_client_lease_seconds sequence=photos", 1),
