@@ -6,8 +6,6 @@ names in the manual. Add cases, but do not adapt one to a new script.
 The dumps and the node's directory have fixed addresses, so run this file under `unshare --net`, with `lo` up.
 """
 
-import unittest
-
 import psycopg
 from buffers import insert
 from released_buffers import FirstBufferedShards
@@ -17,8 +15,6 @@ from shards import value
 from tools import release_files
 
 ARCHIVES = release_files("shards.tar.xz")
-# These releases store what 0.9.0 stores.
-REPEATED_FORMATS = ["0.10.0", "0.10.1"]
 # These shards have new tables, and the buffer of `carts` is stopped on the first.
 BANDED_DUMPS = ["banded1.sql", "banded2.sql"]
 LOWEST_BAND = 100_000
@@ -151,16 +147,6 @@ def cases_for(archive):
     return type(f"Release {release}", (cases,), {"ARCHIVE": archive})
 
 
-def suite(archives):
-    loader = unittest.defaultTestLoader
-    return loader.suiteClass(loader.loadTestsFromTestCase(cases_for(archive)) for archive in archives)
-
-
-def repeated_formats():
-    """Runs the cases for the releases whose formats another release has too."""
-    return suite(archive for archive in ARCHIVES if archive.parent.name in REPEATED_FORMATS)
-
-
-def load_tests(_loader, _tests, _pattern):
-    """Runs the cases once for each other release."""
-    return suite(archive for archive in ARCHIVES if archive.parent.name not in REPEATED_FORMATS)
+def load_tests(loader, _tests, _pattern):
+    """Runs the cases once for each release."""
+    return loader.suiteClass(loader.loadTestsFromTestCase(cases_for(archive)) for archive in ARCHIVES)

@@ -21,7 +21,7 @@ def release_of(scripts):
     return tuple(map(int, scripts.parent.name.split(".")))
 
 
-RELEASES = sorted(release_files("sql"), key=release_of)
+RELEASES = release_files("sql")
 # The names that the manual documents. The other objects in the schema may change.
 PUBLIC_ROUTINES = ["next_id", "test_connection", "read_marks", "keep_tables", "switch_defaults", "drop_plan"]
 PUBLIC_ROUTINES += ["discard", "reserves", "inline_next_id", "repair_sequences", "fill_reserves"]

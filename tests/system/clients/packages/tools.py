@@ -1,5 +1,6 @@
 """Locates and runs the tools that scripts/test-system installs."""
 
+import os
 import subprocess
 from pathlib import Path
 
@@ -13,8 +14,16 @@ INSTALLED_MANUAL = "/usr/share/doc/highwater"
 
 
 def release_files(pattern):
-    """Returns the matching files in the directories of the releases in tests/compat."""
-    return sorted(ROOT.glob(f"tests/compat/*/{pattern}"))
+    """Returns the matching file of each release in tests/compat, from the oldest to the newest.
+
+    With HIGHWATER_TEST_FEW_RELEASES, it returns only those two.
+    """
+    releases = ROOT / "tests/compat"
+    files = list(releases.glob(f"*/{pattern}"))
+    files.sort(key=lambda file: tuple(map(int, file.relative_to(releases).parts[0].split("."))))
+    if "HIGHWATER_TEST_FEW_RELEASES" in os.environ:
+        del files[1:-1]
+    return files
 
 
 def run(*command, **options):

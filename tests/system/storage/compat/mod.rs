@@ -7,8 +7,8 @@
 mod fixture;
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::process::Command;
+use std::{env, fs};
 
 use serde_json::{Value, json};
 
@@ -26,8 +26,8 @@ const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 /// The address of node 1 in the cluster file of each fixture.
 const FIRST_NODE_URL: &str = "http://127.0.0.1:21001";
 
-/// Returns `first` and every later release that has a directory in `tests/compat`.
-fn releases_since(first: &str) -> Vec<String> {
+/// Returns every release that has a directory in `tests/compat`, from the oldest to the newest.
+fn every_release() -> Vec<String> {
     let version = |name: &str| -> Option<Vec<u32>> {
         name.split('.').map(|part| part.parse().ok()).collect()
     };
@@ -37,8 +37,19 @@ fn releases_since(first: &str) -> Vec<String> {
         .filter(|name| version(name).is_some())
         .collect();
     releases.sort_by_key(|name| version(name));
+    releases
+}
+
+/// Returns `first` and every later release, or only `first` and the newest if
+/// `HIGHWATER_TEST_FEW_RELEASES` is set.
+fn releases_since(first: &str) -> Vec<String> {
+    let mut releases = every_release();
     let position = releases.iter().position(|name| name == first);
-    releases.split_off(position.unwrap())
+    let mut releases = releases.split_off(position.unwrap());
+    if env::var_os("HIGHWATER_TEST_FEW_RELEASES").is_some() && releases.len() > 2 {
+        releases.drain(1..releases.len() - 1);
+    }
+    releases
 }
 
 /// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
@@ -50,7 +61,7 @@ async fn data_directories_open_with_nothing_lost() {
     if !enter_private_network() {
         return;
     }
-    for release in releases_since("0.1.0") {
+    for release in every_release() {
         let fixture = Fixture::unpack(&release, &["data-dirs", "files"]);
         let expected = &fixture.expected;
 
@@ -149,7 +160,7 @@ async fn data_directories_can_be_backed_up_offline() {
 /// A release has one backup for each of its feature levels.
 #[tokio::test]
 async fn backups_restore_with_nothing_lost() {
-    for release in releases_since("0.1.0") {
+    for release in every_release() {
         let fixture = Fixture::unpack(&release, &["files"]);
 
         for (backup, expected) in fixture.expected["backups"].as_object().unwrap() {
@@ -509,15 +520,6 @@ async fn column_default_of_converted_databases_survives_an_upgrade() {
         return;
     }
     assert_passes("test_released_shards").await;
-}
-
-#[tokio::test]
-#[ignore = "repeats the formats of another release: run scripts/test-release"]
-async fn column_default_of_converted_databases_survives_an_upgrade_from_the_other_releases() {
-    if !enter_private_network() {
-        return;
-    }
-    assert_passes("test_released_shards.repeated_formats").await;
 }
 
 #[test]
