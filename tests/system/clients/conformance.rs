@@ -27,7 +27,7 @@ fn assert_conforms(client: &str, selection: &str) {
     assert!(status.unwrap().success(), "see the runner's output");
 }
 
-/// Defines three tests per client, so that each stays within the time limit of a test.
+/// Defines three tests per client, so that they can run in parallel.
 macro_rules! clients {
     ($($(#[$attribute:meta])? $client:ident,)*) => {$(
         mod $client {

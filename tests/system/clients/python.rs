@@ -32,7 +32,7 @@ async fn assert_unit_tests_pass(pattern: &str) {
     assert!(!report.contains("Ran 0 tests"), "{report}");
 }
 
-// The four patterns cover every file, and keep each test well within its time limit.
+// The four patterns cover every file, and their tests run in parallel.
 #[tokio::test]
 async fn unit_test_files_before_h_pass() {
     assert_unit_tests_pass("test_[a-g]*.py").await;
