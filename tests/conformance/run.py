@@ -29,6 +29,9 @@ from nodes import PATIENCE, cli  # noqa: E402
 from steps import Run  # noqa: E402
 from variants import expand  # noqa: E402
 
+# The scenarios of these files test availability and error reports, so they run with the long ones.
+LONG_FILES = {"disks", "limits", "networks", "outages", "outcomes", "retries"}
+
 
 @dataclass
 class Scenario:
@@ -115,6 +118,7 @@ def load_scenarios(capabilities):
         for name, fields in tomllib.loads(file.read_text()).items():
             workers = load_workers(file.stem, name, fields.pop("workers", {}), capabilities)
             fields["workers"] = list(workers)
+            fields.setdefault("long", file.stem in LONG_FILES)
             for variant in expand(fields):
                 yield Scenario(file.stem, name, **variant)
 

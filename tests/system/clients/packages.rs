@@ -22,14 +22,16 @@ python_tests! {
     orm_does_not_start_a_sequence_below_stored_ids: "test_first_use",
     http_recipe_survives_leader_kills_and_a_rolling_restart: "test_http_recipe.Restarts",
     http_recipe_handles_each_kind_of_failure: "test_http_recipe.Failures",
-    node_client_tests_pass_with_nodes: "test_node_client.WithNodes",
     node_client_tests_pass_without_nodes: "test_node_client.WithoutNodes",
+}
 
+python_tests! {
+    #[ignore = "extends the conformance scenarios: run scripts/test-release"]
+    node_client_tests_pass_with_nodes: "test_node_client.WithNodes",
     go_client_tests_pass: "test_go_client.Package",
     java_client_tests_pass: "test_java_client.Package",
 }
 
-// These tests run before a release.
 python_tests! {
     #[ignore = "tests an application or a package: run scripts/test-release"]
     python_package_installs_from_wheel_and_git: "test_install.Python",

@@ -102,6 +102,7 @@ async fn finish_with_gaps(load: RecordedLoad) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "extends the seeded runbooks: run scripts/test-release"]
 async fn no_id_repeats_after_lost_and_rolled_back_disks() {
     if !namespaces::enter("-mn") {
         return;

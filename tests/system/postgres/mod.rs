@@ -83,13 +83,17 @@ postgres_tests! {
     convert_finishes_after_a_kill_at_each_step: "test_interruptions.Interruptions",
     #[ignore = "extends check_finds_each_problem: run scripts/test-release"]
     check_accounts_for_sequences_objects_and_shards: "test_check",
+    #[ignore = "extends convert_handles_common_schemas: run scripts/test-release"]
     convert_leaves_no_key_counting_locally: "test_coverage",
     late_shard_needs_the_shards_that_may_hold_its_ids: "test_late_shards",
     convert_fails_once_if_workers_have_leased_stored_ids: "test_early_grants",
+    #[ignore = "tests false alarms: run scripts/test-release"]
     convert_only_warns_about_expected_or_equal_rows: "test_collisions.HarmlessRuns",
     convert_fails_once_if_a_new_key_has_a_collision: "test_collisions.NewKeys",
+    #[ignore = "tests a report: run scripts/test-release"]
     convert_reports_each_change_to_a_converted_shard: "test_other_changes",
     check_finds_stored_ids_in_many_schemas: "test_many_schemas.StoredIds",
+    #[ignore = "extends the interruptions of a first conversion: run scripts/test-release"]
     convert_of_many_schemas_finishes_after_a_kill: "test_many_schemas.Interruptions",
     check_fails_or_damaged_shards_work: "test_damage.RandomDamage",
     #[ignore = "extends the random damage: run scripts/test-release"]
@@ -98,12 +102,14 @@ postgres_tests! {
     harmless_events_do_not_fail_check: "test_damage.HarmlessEvents",
     native_sequences_get_ranges: "test_native_ranges",
     native_range_starts_again_in_its_middle: "test_native_starts",
+    #[ignore = "extends the tests of native owners: run scripts/test-release"]
     native_ranges_are_checked_and_renewed: "test_native_defects",
     native_range_has_one_owner_through_copies_and_rewinds: "test_native_owners.Events",
     commands_claim_no_more_than_they_know: "test_native_owners.Claims",
     shards_return_to_their_own_sequences: "test_uninstall",
     shards_recover_a_new_cluster_under_load: "test_recovery.UnderLoad",
     recovery_needs_a_stated_margin: "test_recovery.StatedMargin",
+    #[ignore = "extends recovery_needs_a_stated_margin: run scripts/test-release"]
     shards_recover_a_restored_cluster: "test_recovery.RestoredCluster",
     #[ignore = "extends the recovery under load: run scripts/test-release"]
     shards_recover_each_kind_of_sequence: "test_recovery.NewCluster",
@@ -118,7 +124,9 @@ postgres_tests! {
     #[ignore = "tests an application: run scripts/test-release"]
     copies_and_frameworks_work_with_the_installed_currval: "test_currval.HarmlessEvents",
     new_keys_count_in_bands: "test_bands.Events",
+    #[ignore = "extends new_keys_count_in_bands: run scripts/test-release"]
     commands_assign_and_remove_bands: "test_bands.Commands",
+    #[ignore = "extends the tests of collisions: run scripts/test-release"]
     preview_reports_overlapping_ids: "test_bands.Preview",
     #[ignore = "tests an application: run scripts/test-release"]
     migration_tools_work_with_bands: "test_band_frameworks",
@@ -126,6 +134,7 @@ postgres_tests! {
     guard_and_stand_in_work_as_documented: "test_guard",
     #[ignore = "follows a page: run scripts/test-release"]
     recipes_of_the_shard_pages_work: "test_shard_guide.Recipes",
+    #[ignore = "follows a page: run scripts/test-release"]
     native_recipes_of_the_shard_pages_work: "test_shard_guide.NativeRecipes",
     token_stays_out_of_dumps_and_the_role_of_check: "test_shard_guide.Token",
     #[ignore = "extends the unit tests of connections: run scripts/test-release"]
