@@ -45,10 +45,9 @@ class Migrations(Shards):
         return self.shell(f"{command}; code=$?; echo exit code $code; test $code = {code}")
 
     def for_each(self, scripts, check):
-        """Calls `check(script)` with new tables and a new cluster for each distinct script."""
+        """Calls `check(script)` with new tables and a new cluster for each script."""
         assert scripts, "tests/compat has no copy of the script"
-        distinct = {script.read_bytes(): script for script in scripts}
-        for number, script in enumerate(distinct.values()):
+        for number, script in enumerate(scripts):
             if number > 0:
                 self.doCleanups()
                 self.setUp()

@@ -14,7 +14,6 @@ from released_shards import CHECK_FAILED, CONFLICT, adopt_location
 from shards import value
 from tools import release_files
 
-ARCHIVES = release_files("shards.tar.xz")
 # These shards have new tables, and the buffer of `carts` is stopped on the first.
 BANDED_DUMPS = ["banded1.sql", "banded2.sql"]
 LOWEST_BAND = 100_000
@@ -149,4 +148,5 @@ def cases_for(archive):
 
 def load_tests(loader, _tests, _pattern):
     """Runs the cases once for each release."""
-    return loader.suiteClass(loader.loadTestsFromTestCase(cases_for(archive)) for archive in ARCHIVES)
+    archives = release_files("shards.tar.xz")
+    return loader.suiteClass(loader.loadTestsFromTestCase(cases_for(archive)) for archive in archives)

@@ -13,13 +13,7 @@ from nodes import PATIENCE, Case
 from orm_support import class_scope
 from postgres import Postgres, programs
 from shards import INSERT, ListeningCluster, take, value
-from tools import ROOT, release_files
-
-
-def release_of(scripts):
-    """Returns the numbers of the release that has this directory of scripts. As text, 0.10.0 would precede 0.6.0."""
-    return tuple(map(int, scripts.parent.name.split(".")))
-
+from tools import ROOT, release_files, release_of
 
 RELEASES = release_files("sql")
 # The names that the manual documents. The other objects in the schema may change.

@@ -6,6 +6,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[4]
 RANGE_SIZES = ROOT / "tests/conformance/range_sizes.txt"
+COMPAT = ROOT / "tests/compat"
 TOOLS = ROOT / "target/tools"
 MODULES = TOOLS / "node/node_modules"
 TSC = MODULES / ".bin/tsc"
@@ -13,14 +14,17 @@ TSC = MODULES / ".bin/tsc"
 INSTALLED_MANUAL = "/usr/share/doc/highwater"
 
 
+def release_of(file):
+    """Returns the numbers of the release that has this file in tests/compat. As text, 0.10.0 would precede 0.6.0."""
+    return tuple(map(int, file.relative_to(COMPAT).parts[0].split(".")))
+
+
 def release_files(pattern):
     """Returns the matching file of each release in tests/compat, from the oldest to the newest.
 
     With HIGHWATER_TEST_FEW_RELEASES, it returns only those two.
     """
-    releases = ROOT / "tests/compat"
-    files = list(releases.glob(f"*/{pattern}"))
-    files.sort(key=lambda file: tuple(map(int, file.relative_to(releases).parts[0].split("."))))
+    files = sorted(COMPAT.glob(f"*/{pattern}"), key=release_of)
     if "HIGHWATER_TEST_FEW_RELEASES" in os.environ:
         del files[1:-1]
     return files
