@@ -1,16 +1,21 @@
 //! Reads the expiry time from a DER certificate. rustls checks that time but does not expose it.
 
 use highwater_common::trust;
-use x509_cert::certificate::{CertificateInner, Raw, TbsCertificateInner};
-use x509_cert::der::{Decode as _, SliceReader};
+use x509_cert::der::{AnyRef, Decode as _, Encode as _, SliceReader, Tagged as _};
+use x509_cert::time::Time;
 
-/// The signed fields of a certificate. `Raw` accepts a serial number of any length, as rustls does.
-type Fields = TbsCertificateInner<Raw>;
+/// The names and the expiry time of a certificate.
+struct Fields<'a> {
+    issuer: AnyRef<'a>,
+    subject: AnyRef<'a>,
+    /// In Unix seconds.
+    not_after: i64,
+}
 
 /// Returns the certificate's `notAfter` time in Unix seconds, or `None` if the bytes are not a
 /// certificate (RFC 5280 §4.1).
 pub(super) fn expiry(certificate: &[u8]) -> Option<i64> {
-    not_after(&parse(certificate)?)
+    Some(parse(certificate)?.not_after)
 }
 
 /// Returns the earliest expiry time of the CAs that the PEM `chain` names as issuers. It searches the
@@ -27,19 +32,28 @@ pub(super) fn ca_expiry(chain: &[u8], trusted: &[u8]) -> Option<i64> {
         .filter_map(|der| parse(der));
     known
         .filter(|ca| issuers.contains(&ca.subject))
-        .filter_map(|ca| not_after(&ca))
+        .map(|ca| ca.not_after)
         .min()
 }
 
-/// Returns the signed fields of the certificate with which the bytes begin.
-fn parse(certificate: &[u8]) -> Option<Fields> {
+/// Reads the certificate with which the bytes begin. `x509_cert::Certificate` would also decode the
+/// other fields, and reject a long serial number or a validity that starts before 1970.
+fn parse(certificate: &[u8]) -> Option<Fields<'_>> {
     let mut reader = SliceReader::new(certificate).ok()?;
-    Some(CertificateInner::decode(&mut reader).ok()?.tbs_certificate)
-}
-
-fn not_after(certificate: &Fields) -> Option<i64> {
-    let since_epoch = certificate.validity.not_after.to_unix_duration();
-    since_epoch.as_secs().try_into().ok()
+    let [signed, _algorithm, _signature] = <[AnyRef<'_>; 3]>::decode(&mut reader).ok()?;
+    let mut fields: Vec<AnyRef<'_>> = signed.decode_as().ok()?;
+    // This drops the optional fields: the version, the unique identifiers and the extensions.
+    fields.retain(|field| !field.tag().is_context_specific());
+    let [_serial, _algorithm, issuer, validity, subject, _key] = fields[..] else {
+        return None;
+    };
+    let [_not_before, not_after]: [AnyRef<'_>; 2] = validity.decode_as().ok()?;
+    let not_after = Time::from_der(&not_after.to_der().ok()?).ok()?;
+    Some(Fields {
+        issuer,
+        subject,
+        not_after: not_after.to_unix_duration().as_secs().try_into().ok()?,
+    })
 }
 
 #[cfg(test)]
@@ -78,6 +92,19 @@ mod tests {
         let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap());
 
         assert_eq!(expiry(certificate.unwrap().der()), Some(2_208_988_800));
+    }
+
+    #[test]
+    fn validity_may_start_before_1970() {
+        // Before 1950, years are encoded with four digits.
+        for year in [1900, 1969] {
+            let mut params = rcgen::CertificateParams::default();
+            params.not_before = rcgen::date_time_ymd(year, 1, 1);
+            params.not_after = rcgen::date_time_ymd(2040, 1, 1);
+            let certificate = params.self_signed(&rcgen::KeyPair::generate().unwrap());
+
+            assert_eq!(expiry(certificate.unwrap().der()), Some(2_208_988_800));
+        }
     }
 
     #[test]
