@@ -120,10 +120,21 @@ lease p --cluster-id 11111111111111111111111111111111; sequence show p --cluster
 sequence create 20191231; sequence create 20200101
 sequence purge --prefix 20 --before 20200101 --yes; lease 20191231
 sequence create early; lease early; sequence import early.csv; token rotate u --out bad.csv
+token generate --out first.token; token generate --out second.token
+token create declared --scope read --secret-file first.token; token create declared --secret-file first.token --scope read
+token create declared --scope read --secret-file second.token; token rotate declared --secret-file second.token
+token create declared --secret-file second.token --scope read; token create declared --scope admin --secret-file second.token
+token show declared; token create root --scope read --secret-file admin.token
 errors shard_conflict; agent --listen 127.0.0.1:0 --reserve 15m --max-age 1s
 wait; lease p --timeout 1ms; lease p --ca-cert bad.csv
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s
 serve --heartbeat-ms 5; serve --listen 127.0.0.1:0 --peer-listen 127.0.0.1:0 --data-dir node-1
+"""
+
+# These change nothing. VOTER and LEARNER stand for the API addresses of the two members.
+ADDRESS_COMMANDS = """
+status --can-stop VOTER; status --can-stop a.example:1; cluster transfer-leader --to VOTER; member promote VOTER
+member demote LEARNER; member remove a.example:1; member prune --keep VOTER,LEARNER; member prune --keep VOTER,a.example:1
 """
 
 SHARD_SCHEMA = """
@@ -417,6 +428,14 @@ def exports(highwater: Highwater) -> Facts:
                 yield f"{subject}.{name}" + ("" if is_from_clock else f" = {json.dumps(value)}")
 
 
+def members_by_address(highwater: Highwater) -> Facts:
+    """Runs ADDRESS_COMMANDS. The ports vary, so the facts keep the placeholders."""
+    voter, learner = (member["api"] for member in highwater.json("member list")["members"])
+    for template in items(ADDRESS_COMMANDS):
+        command = template.replace("VOTER", voter).replace("LEARNER", learner)
+        yield from (fact.replace(command, template) for fact in run_command(highwater, command))
+
+
 def add_prepared_host(highwater: Highwater) -> Facts:
     """Adds a host to the cluster that COMMANDS prepares. The update needs the node.toml of an existing host."""
     prepared = highwater.directory / "prepared"
@@ -480,6 +499,7 @@ def running_node(highwater: Highwater) -> Facts:
         )
         yield from metrics(highwater.request("GET", f"{url}/metrics").text)
         yield from agent(highwater)
+        yield from members_by_address(highwater)
         for command in items(COMMANDS):
             yield from run_command(highwater, command)
         yield from exports(highwater)
