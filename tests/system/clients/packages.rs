@@ -23,6 +23,8 @@ python_tests! {
     http_recipe_survives_leader_kills_and_a_rolling_restart: "test_http_recipe.Restarts",
     http_recipe_handles_each_kind_of_failure: "test_http_recipe.Failures",
     node_client_tests_pass_without_nodes: "test_node_client.WithoutNodes",
+    go_buffer_repeats_no_id_under_concurrent_takes_and_discards: "test_go_client.Buffer",
+    java_buffer_repeats_no_id_under_concurrent_takes_and_discards: "test_java_client.Buffer",
 }
 
 python_tests! {

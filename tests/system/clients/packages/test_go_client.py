@@ -54,6 +54,19 @@ def publish(directory: Path) -> dict[str, str]:
     return environment
 
 
+class Buffer(Case):
+    def test_concurrent_takes_and_discards_pass_under_the_race_detector(self):
+        written = re.findall(
+            r"^func (Test(?:Concurrent|Discard)\w+)", (SOURCE / "sequence_test.go").read_text(), re.MULTILINE
+        )
+        self.assertIn("TestConcurrentDiscardsRepeatNoID", written)
+
+        command = ["go", "test", "-race", "-vet=off", "-count=1", "-timeout=3m", "-v", "-run=^Test(Concurrent|Discard)"]
+        output = run(*command, cwd=SOURCE, env=ENVIRONMENT)
+
+        self.assertLessEqual(set(written), set(re.findall(r"--- PASS: (\w+)", output)))
+
+
 class Package(Case):
     def test_suite_passes_under_the_race_detector(self):
         program = os.path.abspath(os.environ["HIGHWATER_TEST_PROGRAM"])

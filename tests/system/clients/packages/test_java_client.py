@@ -44,13 +44,22 @@ class MavenCase(Case):
         command = ["mvn", "--batch-mode", "--offline", f"-Dmaven.repo.local={self.repository}", *arguments]
         return run(*DIES_WITH_TEST, *command, cwd=project, env=environment)
 
+    def assert_tests_pass(self, classes):
+        """Runs the test classes whose names match a glob."""
+        output = self.maven(self.library, "-Pdebian", f"-DargLine={' '.join(QUICK_JVM)}", f"-Dtest={classes}", "test")
+
+        written = sum(file.read_text().count("@Test") for file in SOURCE.glob(f"src/test/**/{classes}.java"))
+        self.assertIn(f"Tests run: {written}, Failures: 0, Errors: 0, Skipped: 0", output)
+
+
+class Buffer(MavenCase):
+    def test_concurrent_takes_and_discards_repeat_no_id(self):
+        self.assert_tests_pass("BufferTest")
+
 
 class Package(MavenCase):
     def test_suite_passes(self):
-        output = self.maven(self.library, "-Pdebian", f"-DargLine={' '.join(QUICK_JVM)}", "test")
-
-        written = sum(file.read_text().count("@Test") for file in SOURCE.glob("src/test/**/*.java"))
-        self.assertIn(f"Tests run: {written}, Failures: 0, Errors: 0, Skipped: 0", output)
+        self.assert_tests_pass("*Test")
 
     def test_licenses_equal_those_of_the_repository(self):
         for name in ("LICENSE-APACHE", "LICENSE-MIT"):
