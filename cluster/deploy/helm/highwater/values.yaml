@@ -7,7 +7,8 @@ enabled: true
 image:
   # Required. Build the image from cluster/deploy/Containerfile, and push it to your registry.
   repository: ""
-  # Default: the chart's appVersion.
+  # Set this. The default is the chart's appVersion, so any upgrade with a newer chart would also
+  # restart the pods, even a scale-down.
   tag: ""
   pullPolicy: IfNotPresent
   # Names of Secrets with registry credentials.

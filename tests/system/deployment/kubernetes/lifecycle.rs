@@ -32,6 +32,15 @@ metadata: {name: backups}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 END";
 
+/// Keeps the pods 3, 4 and 6 from starting.
+const CREATE_CLAIMS_THAT_NEVER_BIND: &str = "for pod in 3 4 6; do kubectl create --filename - <<END
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: data-ids-$pod}
+spec: {storageClassName: missing, accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+END
+done";
+
 /// Deletes pods before they have drained. If `kubectl delete` waits for several pods, it can mistake
 /// a replacement for a deleted pod, and never return.
 const KILL_PODS: &str = "kubectl delete pod --grace-period 1 --wait=false";
@@ -75,7 +84,7 @@ fn release_of_chart_0_4_0_survives_upgrade_and_reinstall() {
     cluster.sh(&format!(
         r#"mkdir old; git -C "$CHECKOUT" archive {RELEASE_0_4_0} {CHART} | tar xf - -C old"#
     ));
-    let install = install_command(concat!("--set image.tag=", env!("CARGO_PKG_VERSION")));
+    let install = install_command("");
     let mut release = Release::install(cluster, &install.replace(CHART, &format!("old/{CHART}")));
     let node_ids = release.wait_until_healthy(3);
     let pods = release.pod_uids();
@@ -97,6 +106,34 @@ fn release_of_chart_0_4_0_survives_upgrade_and_reinstall() {
     assert_eq!(release.tls_file("ca.crt"), ca);
 
     assert_unsafe_upgrades_fail(&release.cluster);
+}
+
+#[test]
+#[ignore = "needs Kubernetes: run scripts/test-release"]
+fn newer_clone_scales_without_restarts_although_a_kept_pod_has_never_joined() {
+    let cluster = Cluster::start(Families::Ipv4, Duration::ZERO);
+    let mut release = Release::install(cluster, &install_command(""));
+    let pods = release.pod_uids();
+    let cluster = &release.cluster;
+    let [_, recover] = blocks("Scale and upgrade");
+    let members = "kubectl exec ids-0 -- highwater member list";
+    cluster.sh(&format!(
+        "sed --in-place 's/^appVersion: .*/appVersion: 99.0.0/' {CHART}/Chart.yaml"
+    ));
+    cluster.sh(CREATE_CLAIMS_THAT_NEVER_BIND);
+    cluster.sh(&upgrade_command("--set replicas=7"));
+    cluster.wait_until(&format!("{members} | grep ids-5 | grep follower"));
+    // The Job retries for minutes, so Helm gives up first.
+    let scale_down = upgrade_command("--set replicas=5 --timeout 30s");
+    cluster.assert_fails(&scale_down, "post-upgrade hooks failed");
+    cluster.wait_until("kubectl logs job/ids-prune | grep 'no member has the address ids-3'");
+
+    cluster.sh(&recover.replace("NAMESPACE", "prod"));
+
+    assert!(!cluster.sh(members).contains("ids-5"));
+    cluster.sh(&upgrade_command("--set replicas=3"));
+    release.wait_until_serving(3);
+    assert_eq!(release.pod_uids(), pods, "scaling must not restart a pod");
 }
 
 /// Checks the guards that read the cluster, which `helm template` cannot run.
@@ -133,7 +170,7 @@ fn upgrade_to_both_families(release: &mut Release) {
 }
 
 fn scale(release: &mut Release) {
-    let [scale_up] = blocks("Scale and upgrade");
+    let [scale_up, _] = blocks("Scale and upgrade");
     let pods = release.pod_uids();
     let first = release.wait_until_healthy(3);
     let mut highest = *first.iter().max().unwrap();
