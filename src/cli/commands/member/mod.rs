@@ -80,8 +80,9 @@ Examples:
   highwater member replace 10.0.0.3:7101 --with 10.0.0.4:7101
 
 The command waits until a node at the new address has joined. Without --with, it
-promotes the only learner, even a demoted node. The number of voters stays
-constant. If the command is interrupted, run it again with --with.";
+promotes the only learner, even a demoted node. If --with names a voter, the
+command only removes the old node, so the cluster can lose a voter. If the
+command is interrupted, run it again with --with.";
 const PRUNE_EXAMPLES: &str = "\
 Examples:
   highwater member prune --keep ids-0:7101,ids-1:7101,ids-2:7101
