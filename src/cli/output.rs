@@ -110,6 +110,23 @@ impl Output {
         self.data(text, value)
     }
 
+    /// Calls [`Self::change`] for a value that lacks the field `changed`, and adds that field.
+    pub(super) fn with_changed(
+        &self,
+        text: impl Display,
+        value: &impl Serialize,
+        status: ChangeStatus,
+    ) -> Result<(), CliError> {
+        #[derive(Serialize)]
+        struct Marked<T> {
+            changed: bool,
+            #[serde(flatten)]
+            value: T,
+        }
+        let changed = status.is_made();
+        self.change(text, &Marked { changed, value }, status)
+    }
+
     /// Prints one JSON value of a stream, on its own line.
     pub(super) fn line(&self, value: &impl Serialize) -> Result<PipeState, CliError> {
         write_stdout(|stdout| writeln!(stdout, "{}", json(value)?))

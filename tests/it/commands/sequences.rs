@@ -3,6 +3,7 @@
 use highwater::chaos::LocalCluster;
 use serde_json::{Value, json};
 
+use super::lossy_proxy::{Loss, LossyProxy};
 use crate::support::cli::{CliOutput, highwater};
 use crate::support::cluster::{
     follower_url, program, send, three_nodes_with, wait_for_convergence,
@@ -308,5 +309,54 @@ async fn reads_without_quorum_require_local_flag() {
     for verb in ["show p", "list"] {
         let line = shell.err(&format!("sequence {verb} --timeout 1s"), 8);
         assert!(line.contains("was not applied\n  cause: http"), "{line}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_reports_whether_a_command_changed_the_sequence() {
+    let shell = Shell::start().await;
+    let changed = |command: &str| {
+        let output = shell.run(&format!("sequence {command} --json"));
+        assert_eq!(output.exit, 0, "{command}: {}", output.err);
+        serde_json::from_str::<Value>(&output.out).unwrap()["changed"].clone()
+    };
+
+    for command in [
+        "create a",
+        "alter a --cache 10",
+        "alter a --max-lease 5",
+        "alter a --max-value 1000",
+        "alter a --column bigint --allow-string-ids",
+        "create b --max-lease 5",
+        "alter b --time js",
+        "create c",
+        "retire c",
+        "create c",
+    ] {
+        let dry_run = format!("{command} --dry-run");
+        let runs = [&dry_run, command, &dry_run, command].map(changed);
+
+        assert_eq!(runs, [true, true, false, false], "{command}");
+    }
+    shell.err("sequence retire unknown --json", 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn json_does_not_hide_a_change_whose_response_was_lost() {
+    let shell = Shell::start().await;
+
+    for (command, field) in [
+        ("create a", "uncertain"),
+        ("alter a --max-lease 5", "changed"),
+        ("retire a", "changed"),
+    ] {
+        let proxy = LossyProxy::start(&shell.url, Loss::FirstResponse).await;
+        let line = format!("sequence {command} --json --url {}", proxy.url);
+
+        let output = highwater(&line.split(' ').collect::<Vec<_>>());
+
+        assert!(proxy.has_lost(), "{command}");
+        let result: Value = serde_json::from_str(&output.out).unwrap();
+        assert_eq!(result[field], true, "{command}: {result}");
     }
 }

@@ -1,11 +1,11 @@
 //! `highwater sequence alter`: changes a sequence's settings. Widening turns its ids into JSON
 //! strings, so it needs a flag or a confirmation on a terminal.
 
-use highwater_client::ClientError;
+use highwater_client::{ChangeStatus, ClientError};
 use highwater_common::sequence::TimeLayout;
 use highwater_common::wire::{AlterBody, Column, Number, SequenceBody, hint};
 
-use super::{Change, column};
+use super::{Change, baseline, column};
 use crate::cli::args::{block_on, parse_absolute};
 use crate::cli::confirmation;
 use crate::cli::diagnostic::Diagnostic;
@@ -55,8 +55,8 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
         time: args.settings.time,
         ..AlterBody::default()
     };
-    let altered = if args.allow_string_ids {
-        widen(args, &body)?
+    let (status, altered) = if args.allow_string_ids {
+        widen(args, &body, output)?
     } else {
         alter(args, &body, output)?
     };
@@ -71,16 +71,21 @@ pub(super) fn run(args: &Args, output: &Output) -> Result<(), CliError> {
     let text = format!(
         "{sequence} altered: max_value {max_value}, cache {cache}, max_lease {max_lease}{time}"
     );
-    args.change.print_result(output, text, &altered)
+    args.change.print_result(output, text, &altered, status)
 }
 
 /// Alters the sequence. If that would widen it, asks the user at the terminal.
-fn alter(args: &Args, body: &AlterBody, output: &Output) -> Result<SequenceBody, CliError> {
+fn alter(
+    args: &Args,
+    body: &AlterBody,
+    output: &Output,
+) -> Result<(ChangeStatus, SequenceBody), CliError> {
     let change = &args.change;
     let name = &args.change.sequence;
     let client = change.connect.client()?;
     let changes = client.changes(change.run());
-    match block_on(changes.alter_sequence(name, body))? {
+    let request = changes.alter_sequence(name, body);
+    match block_on(baseline::compare(&client, name, output, request))? {
         Err(error) if offers_widening(&error) && change.can_confirm() => {
             confirmation::ask(
                 format_args!("widening {name} turns its ids into JSON strings for all clients"),
@@ -88,7 +93,7 @@ fn alter(args: &Args, body: &AlterBody, output: &Output) -> Result<SequenceBody,
                     .hint("reply y, or pass --allow-string-ids to skip the confirmation"),
                 output,
             )?;
-            widen(args, body)
+            widen(args, body, output)
         }
         altered => change.with_context(altered),
     }
@@ -101,10 +106,16 @@ fn offers_widening(error: &ClientError) -> bool {
     matches!(hint, Some(hint::WIDEN | hint::WIDEN_EXHAUSTED))
 }
 
-fn widen(args: &Args, body: &AlterBody) -> Result<SequenceBody, CliError> {
+fn widen(
+    args: &Args,
+    body: &AlterBody,
+    output: &Output,
+) -> Result<(ChangeStatus, SequenceBody), CliError> {
     let change = &args.change;
     // The connections of a client do not outlive the runtime of one `block_on`.
     let client = change.connect.client()?;
     let changes = client.changes(change.run());
-    change.with_context(block_on(changes.widen_sequence(&change.sequence, body))?)
+    let request = changes.widen_sequence(&change.sequence, body);
+    let compared = baseline::compare(&client, &change.sequence, output, request);
+    change.with_context(block_on(compared)?)
 }

@@ -3,6 +3,7 @@
 
 mod advance;
 mod alter;
+mod baseline;
 mod check;
 mod column;
 mod export;
@@ -15,6 +16,7 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 
 use clap::Subcommand;
+use futures::TryFutureExt as _;
 use highwater_client::{ChangeStatus, Client, ClientError, Consistency, ListQuery, Reads, Run};
 use highwater_common::exhaustion::sort_by_urgency;
 use highwater_common::sequence::{SequenceName, TimeLayout};
@@ -173,8 +175,8 @@ struct List {
     /// Maximum number of sequences to list [default: all]
     #[arg(long, value_name = "N")]
     limit: Option<NonZeroU32>,
-    /// List only sequences that have used 80% of their ids or will be exhausted within 30 days,
-    /// the most urgent first
+    /// List only sequences that have used 80% of their ids or will be exhausted within 30 days.
+    /// --limit selects the first names, which are then sorted by urgency
     #[arg(long)]
     near_end: bool,
     #[command(flatten)]
@@ -255,7 +257,14 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
     let client = args.change.connect.client()?;
     let changes = client.changes(args.change.run());
     let created = block_on(async {
-        let mut created = changes.create_sequence(sequence, &settings).await;
+        let request = changes.create_sequence(sequence, &settings);
+        let mut created = match args.change.run() {
+            Run::Real => request.await,
+            Run::Dry => {
+                let request = request.map_ok(|(_, result)| result);
+                baseline::compare(&client, sequence, output, request).await
+            }
+        };
         if let Err(ClientError::Refused { problem }) = &mut created {
             explain_rejection(problem, &args.change, &client, &settings).await;
         }
@@ -270,8 +279,9 @@ fn create(args: &Create, output: &Output) -> Result<(), CliError> {
              created it"
         ),
     };
-    args.change.print_result(output, text, &created)?;
-    if change != ChangeStatus::NotNeeded && first_block_overlaps(&created) {
+    args.change.print_result(output, text, &created, change)?;
+    let may_be_new = !args.change.dry_run && change != ChangeStatus::NotNeeded;
+    if may_be_new && first_block_overlaps(&created) {
         output.note(format_args!(
             "note: a client that uses the ids below each value as a block, as Hibernate does, can \
              repeat stored ids of {sequence}, unless you advance it to the highest one; see \
@@ -365,7 +375,9 @@ fn list(args: &List, output: &Output) -> Result<(), CliError> {
 fn retire(args: &Change, output: &Output) -> Result<(), CliError> {
     let client = args.connect.client()?;
     let changes = client.changes(args.run());
-    let retired = args.with_context(block_on(changes.retire_sequence(&args.sequence))?)?;
+    let request = changes.retire_sequence(&args.sequence);
+    let compared = baseline::compare(&client, &args.sequence, output, request);
+    let (status, retired) = args.with_context(block_on(compared)?)?;
     let name = &retired.sequence;
     let text = match retired.high {
         Some(high) => {
@@ -373,7 +385,7 @@ fn retire(args: &Change, output: &Output) -> Result<(), CliError> {
         }
         None => format!("{name} is retired; it never granted an id"),
     };
-    args.print_result(output, text, &retired)
+    args.print_result(output, text, &retired, status)
 }
 
 impl Change {
@@ -397,12 +409,13 @@ impl Change {
         output: &Output,
         message: String,
         sequence: &SequenceBody,
+        status: ChangeStatus,
     ) -> Result<(), CliError> {
         match self.run() {
-            Run::Real => output.data(message, sequence),
+            Run::Real => output.with_changed(message, sequence, status),
             Run::Dry => {
                 self.note_dry_run(output);
-                output.data(table(sequence), sequence)
+                output.with_changed(table(sequence), sequence, status)
             }
         }
     }
