@@ -29,6 +29,15 @@ pub(super) fn short_duration(seconds: u64) -> String {
     }
 }
 
+/// Formats a duration as a flag takes it, without rounding.
+pub(super) fn exact_duration(seconds: u64) -> String {
+    let mut units = [("d", DAY), ("h", HOUR), ("m", MINUTE)].into_iter();
+    match units.find(|(_, length)| seconds > 0 && seconds.is_multiple_of(*length)) {
+        Some((unit, length)) => format!("{}{unit}", seconds / length),
+        None => format!("{seconds}s"),
+    }
+}
+
 /// Formats an estimate in words, such as "5 days". It is rounded down.
 pub(super) fn duration_in_words(seconds: u64) -> String {
     let units = [

@@ -1,6 +1,7 @@
 //! `highwater token`: manages API tokens. Secrets are generated or read locally, and only their
 //! hashes are sent to the cluster.
 
+mod dated_token;
 mod declared_secret;
 mod new_secret;
 mod old_secret;
@@ -12,16 +13,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use highwater_client::{BuildError, Client};
+use highwater_client::{BuildError, ChangeStatus, Client};
 use highwater_common::clock::unix_ms;
 use highwater_common::secrets::{SecretError, StagedSecret, TokenSecret};
 use highwater_common::sequence::{Scope, Scopes, TokenLimits, TokenName};
+use highwater_common::shell::quote;
 use highwater_common::wire::{PutTokenBody, TokenBody, TokensBody};
 use highwater_server::table::TokenHash;
 use serde_json::json;
 use tokio::time::Instant;
 
-use self::declared_secret::DeclaredSecret;
+use self::dated_token::DatedToken;
+use self::declared_secret::{DeclaredSecret, OtherSecret};
 use self::new_secret::NewSecret;
 use self::old_secret::OldSecret;
 use crate::cli::args::{Connect, block_on, parse_duration};
@@ -31,6 +34,9 @@ use crate::cli::humanize::short_duration;
 use crate::cli::output::{Output, Table, or_dash};
 
 const UNKNOWN_OUTCOME_RUNBOOK: &str = "docs/operate/security.md#after-an-unknown-outcome";
+
+/// The overlap of a rotation without `--overlap`, whose help repeats the value.
+const DEFAULT_OVERLAP: Duration = Duration::from_secs(60 * 60);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -56,14 +62,16 @@ Examples:
   highwater token create nightly --scope backup
   highwater token create operator --scope admin
   highwater token create web --scope lease:visits --ids-per-second 1000
-  highwater token create api --scope lease:orders --secret-file api.token
+  highwater token create api --scope read --secret-file api.token --replace
 
 Scopes: read (everything except backups and tokens), lease:NAME, lease:PREFIX*,
 backup and admin. The secret goes to standard output or --out. The cluster
 stores only its hash, so the secret cannot be shown again.
 
 With --secret-file, a repeat changes nothing and exits with 0. The exit code is
-4 if the token has another secret, other scopes or other limits.";
+4, and nothing changes, if the token has other scopes or limits, or if a secret
+would outlast --overlap or --expires-in. Another secret also gives 4, unless you
+add --replace.";
 const LIST_EXAMPLES: &str = "\
 Examples:
   highwater token list
@@ -83,7 +91,8 @@ so a second rotation during an overlap needs --force.
 
 If the outcome is unknown (exit code 7), the new secret may be in force. The
 command then prints it, or keeps it in a new file next to the --out file.
-With --secret-file, repeat the command instead: a repeat changes nothing.";
+With --secret-file, repeat the command instead. A repeat changes nothing, and
+exits with 4 if a secret would outlast --overlap or --expires-in.";
 const SEQUENCE_LIMIT_EXAMPLES: &str = "\
 Examples:
   highwater token sequence-limit worker-7
@@ -95,7 +104,10 @@ const REVOKE_EXAMPLES: &str = "\
 Examples:
   highwater token revoke worker-7
 
-After the command returns, the token cannot lease ids or change anything.";
+After the command returns, the token cannot lease ids or change anything.
+
+The cluster forgets a revoked secret, so --secret-file can register it again. If
+such a secret has leaked, rotate the token with --overlap 0s --force instead.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -154,6 +166,8 @@ enum TokenCommand {
 }
 
 #[derive(Debug, clap::Args)]
+// clap drops a requirement that conflicts with a given flag, so the conflict is repeated.
+#[command(mut_group("RotationArgs", |group| group.requires("replace").conflicts_with("out")))]
 struct CreateArgs {
     /// Token name
     name: TokenName,
@@ -174,6 +188,12 @@ struct CreateArgs {
     connections: Option<NonZeroU32>,
     #[command(flatten)]
     secret: SecretArgs,
+    /// Rotate the token to the secret in --secret-file if it exists with the same scopes and
+    /// limits, but another secret
+    #[arg(long, requires = "secret_file", conflicts_with = "out")]
+    replace: bool,
+    #[command(flatten)]
+    rotation: RotationArgs,
     #[command(flatten)]
     connect: Connect,
 }
@@ -182,16 +202,23 @@ struct CreateArgs {
 struct RotateArgs {
     /// Token name
     name: TokenName,
-    /// Time for which the old secret stays valid
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
-    overlap: Duration,
-    /// Rotate even during an earlier overlap, which revokes the oldest secret immediately
-    #[arg(long)]
-    force: bool,
+    #[command(flatten)]
+    rotation: RotationArgs,
     #[command(flatten)]
     secret: SecretArgs,
     #[command(flatten)]
     connect: Connect,
+}
+
+/// The treatment of the secrets that a rotation replaces.
+#[derive(Debug, clap::Args)]
+struct RotationArgs {
+    /// Time for which the old secret stays valid [default: 1h]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    overlap: Option<Duration>,
+    /// Rotate even during an earlier overlap, which revokes the oldest secret immediately
+    #[arg(long)]
+    force: bool,
 }
 
 /// The lifetime of a new secret, and its source or destination.
@@ -208,6 +235,29 @@ struct SecretArgs {
     /// owner
     #[arg(long, value_name = "FILE", conflicts_with = "out")]
     secret_file: Option<PathBuf>,
+}
+
+impl SecretArgs {
+    fn expires_in_seconds(&self) -> Option<u64> {
+        self.expires_in.map(|time| time.as_secs())
+    }
+}
+
+impl RotationArgs {
+    fn overlap_seconds(&self) -> u64 {
+        self.overlap.unwrap_or(DEFAULT_OVERLAP).as_secs()
+    }
+
+    /// Returns the request for a rotation, without the new secret's hash.
+    fn request(&self, secret: &SecretArgs) -> PutTokenBody {
+        PutTokenBody {
+            hash: String::new(),
+            scopes: None,
+            limits: None,
+            expires_in_seconds: secret.expires_in_seconds(),
+            overlap_seconds: Some(self.overlap_seconds()),
+        }
+    }
 }
 
 pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError> {
@@ -254,7 +304,9 @@ pub(in crate::cli) fn run(args: Args, output: &Output) -> Result<Exit, CliError>
         TokenCommand::Revoke { name, connect } => {
             let client = connect.client()?;
             let revoked = block_on(async { client.tokens().revoke(&name).await })??;
-            output.data(format_args!("{name} is revoked"), &revoked)?;
+            // The cluster rejects the revocation of a token that does not exist.
+            let status = ChangeStatus::Made;
+            output.with_changed(format_args!("{name} is revoked"), &revoked, status)?;
             warn_unconfirmed(&revoked.unconfirmed, output);
         }
     }
@@ -280,50 +332,56 @@ fn create(args: CreateArgs, output: &Output) -> Result<(), CliError> {
             lease_max: args.lease_max,
             connections: args.connections,
         }),
-        expires_in_seconds: args.secret.expires_in.map(|time| time.as_secs()),
+        expires_in_seconds: args.secret.expires_in_seconds(),
         overlap_seconds: None,
     };
-    let client = args.connect.client()?;
     if let Some(path) = &args.secret.secret_file {
-        return DeclaredSecret::read(path, &name, &client)?.create(request, output);
+        let other_secret = if args.replace {
+            OtherSecret::Replace
+        } else {
+            OtherSecret::Reject
+        };
+        let declared =
+            DeclaredSecret::read(path, &name, &args.secret, &args.rotation, &args.connect)?;
+        return declared.create(request, other_secret, output);
     }
+    let client = args.connect.client()?;
     let new_secret = NewSecret::generate(&args.secret, &args.connect)?;
     new_secret.issue(&client, Instant::now(), &name, request, output)
 }
 
 fn rotate(args: &RotateArgs, output: &Output) -> Result<(), CliError> {
-    let request = PutTokenBody {
-        hash: String::new(),
-        scopes: None,
-        limits: None,
-        expires_in_seconds: args.secret.expires_in.map(|time| time.as_secs()),
-        overlap_seconds: Some(args.overlap.as_secs()),
-    };
-    let client = args.connect.client()?;
-    if let Some(path) = &args.secret.secret_file {
-        return DeclaredSecret::read(path, &args.name, &client)?.rotate(args, request, output);
+    let RotateArgs {
+        name,
+        rotation,
+        secret,
+        connect,
+    } = args;
+    if let Some(path) = &secret.secret_file {
+        return DeclaredSecret::read(path, name, secret, rotation, connect)?.rotate(output);
     }
-    let new_secret = NewSecret::generate(&args.secret, &args.connect)?;
-    let old_secret = OldSecret::read(&args.name, args.secret.out.as_deref())?;
+    let client = connect.client()?;
+    let new_secret = NewSecret::generate(secret, connect)?;
+    let old_secret = OldSecret::read(name, secret.out.as_deref())?;
     let began = Instant::now();
-    if !args.force || old_secret.is_some() {
-        let token = block_on(client.tokens().get(&args.name))??;
+    if !rotation.force || old_secret.is_some() {
+        let token = block_on(DatedToken::read(&client, name))??;
         // Check the file first, so that a command for the wrong cluster gets no advice to force it.
         if let Some(old_secret) = old_secret {
-            old_secret.check(&client, &token, began)?;
+            old_secret.check(&client, &token.body, began)?;
         }
-        if !args.force {
+        if !rotation.force {
             reject_overlap(&token)?;
         }
     }
-    new_secret.issue(&client, began, &args.name, request, output)
+    new_secret.issue(&client, began, name, rotation.request(secret), output)
 }
 
 /// Fails if the token's previous secret is still valid. Clients may still use that secret, and a
 /// rotation would revoke it.
-fn reject_overlap(token: &TokenBody) -> Result<(), CliError> {
-    let name = &token.name;
-    let Some(left) = overlap_left(token) else {
+fn reject_overlap(token: &DatedToken) -> Result<(), CliError> {
+    let name = &token.body.name;
+    let Some(left) = token.overlap_left() else {
         return Ok(());
     };
     let diagnostic = Diagnostic::new(format_args!("{name} was not rotated"))
@@ -340,6 +398,13 @@ fn reject_overlap(token: &TokenBody) -> Result<(), CliError> {
         code: "undecided",
         diagnostic,
     })
+}
+
+/// Returns a command that rotates the token with `options`, and writes its secret to a new file.
+fn rotation_command(name: &TokenName, options: &str, connect: &Connect) -> String {
+    let file = quote(&format!("{name}.new.token"));
+    let connection = connect.arguments();
+    format!("highwater token rotate {name} {options} --out {file}{connection}")
 }
 
 /// Warns about nodes that have not confirmed the change.
@@ -365,32 +430,31 @@ fn without_hashes(token: TokenBody) -> TokenBody {
     }
 }
 
-/// Returns the seconds for which the token's previous secret stays valid, if it is valid.
-fn overlap_left(token: &TokenBody) -> Option<u64> {
-    token.former_expires_at.and_then(seconds_until)
-}
-
-/// Returns the current time in Unix seconds.
-fn now() -> u64 {
+/// Returns this machine's time in Unix seconds.
+fn local_time() -> u64 {
     unix_ms() / 1_000
 }
 
-/// Returns the seconds until a Unix time, or `None` if that time has come.
-fn seconds_until(at: u64) -> Option<u64> {
-    at.checked_sub(now()).filter(|left| *left > 0)
+/// Returns the seconds from `now` until a Unix time, or `None` if that time has come.
+fn seconds_until(at: u64, now: u64) -> Option<u64> {
+    at.checked_sub(now).filter(|left| *left > 0)
 }
 
 fn table(tokens: &[TokenBody]) -> Table {
+    let now = local_time();
     let head = Table::new().row(["NAME", "SCOPES", "EXPIRES", "LAST USED", "OVERLAP"]);
     tokens.iter().fold(head, |table, token| {
-        let expires = token.expires_at.map(|at| match seconds_until(at) {
+        let expires = token.expires_at.map(|at| match seconds_until(at, now) {
             Some(left) => format!("in {}", short_duration(left)),
             None => "expired".to_owned(),
         });
         let used = token
             .last_used_at
-            .map(|at| format!("{} ago", short_duration(now().saturating_sub(at))));
-        let overlap = overlap_left(token).map(|left| format!("ends in {}", short_duration(left)));
+            .map(|at| format!("{} ago", short_duration(now.saturating_sub(at))));
+        let overlap = token
+            .former_expires_at
+            .and_then(|at| seconds_until(at, now));
+        let overlap = overlap.map(|left| format!("ends in {}", short_duration(left)));
         table.row([
             token.name.to_string(),
             token.scopes.to_string(),

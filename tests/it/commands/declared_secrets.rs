@@ -5,11 +5,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::body::Bytes;
 use axum::http::{HeaderMap, Method, Uri, header};
 use highwater_common::secrets::TokenSecret;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -97,6 +98,42 @@ impl Fixture {
         }
         list
     }
+
+    /// Runs a shell command in the fixture's directory, and returns its exit code.
+    fn shell(&self, command: &str) -> i32 {
+        let script = format!("{{ {command}; }} >&2; echo $?");
+        let (exit, printed) = run(self.directory.path(), &self.url, &script);
+        println!("{command}: {printed}");
+        exit.trim().parse().unwrap()
+    }
+
+    /// Runs each command through `url`, and checks its effect on the secrets `a`, `b` and `c`.
+    fn check(&self, url: &str, cases: &[Case<'_>]) {
+        for &(command, file, exit, is_change, valid) in cases {
+            let before = self.tokens();
+            let command = format!("{command} --secret-file @{file} --json");
+
+            let output = self.run_at(url, &command, "");
+
+            assert_eq!(output.exit, exit, "{command}: {}", output.err);
+            assert_eq!(self.tokens() != before, is_change, "{command}");
+            assert_eq!(self.valid(&["a", "b", "c"]), valid, "{command}");
+            let report = format!(r#""changed":{is_change}"#);
+            assert_eq!(output.out.contains(&report), exit == 0, "{}", output.out);
+            assert!(!output.out.contains("hash"), "{}", output.out);
+        }
+    }
+}
+
+/// A command, its secret, its exit code, whether it changes a token, and the secrets that can lease
+/// afterward.
+type Case<'a> = (&'a str, &'a str, i32, bool, &'a [&'a str]);
+
+/// Returns a command of the section of the security page that has this heading.
+fn documented_command(heading: &str, position: usize) -> String {
+    let page = read_page("docs/operate/security.md");
+    let (_, section) = page.split_once(&format!("# {heading}\n")).unwrap();
+    examples(section).remove(position).command
 }
 
 fn write(directory: &TempDir, name: &str, text: &str) {
@@ -105,7 +142,7 @@ fn write(directory: &TempDir, name: &str, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-/// A proxy that records the requests, and removes `hidden_fields` from the responses.
+/// A proxy that records the requests, and edits the responses.
 struct Recorder {
     url: String,
     requests: Arc<Mutex<String>>,
@@ -114,6 +151,42 @@ struct Recorder {
 
 impl Recorder {
     async fn start(node_url: &str, hidden_fields: &'static [&str]) -> Self {
+        Self::editing(node_url, move |_, fields| {
+            fields.retain(|name, _| !hidden_fields.contains(&name.as_str()));
+        })
+        .await
+    }
+
+    /// Shows a cluster whose clock has always been `seconds` ahead of this machine's.
+    async fn with_clock_offset(node_url: &str, seconds: i64) -> Self {
+        Self::editing(node_url, move |headers, fields| {
+            let shift = |time: u64| time.strict_add_signed(seconds);
+            let date = httpdate::parse_http_date(headers[header::DATE].to_str().unwrap());
+            let now = date.unwrap().duration_since(UNIX_EPOCH).unwrap();
+            set_date(headers, shift(now.as_secs()));
+            for (name, value) in fields {
+                if let Some(time) = value.as_u64().filter(|_| name.ends_with("_at")) {
+                    *value = shift(time).into();
+                }
+            }
+        })
+        .await
+    }
+
+    /// Shows a node whose clock is `seconds` before the time in a token's `field`.
+    async fn with_time_left(node_url: &str, field: &'static str, seconds: u64) -> Self {
+        Self::editing(node_url, move |headers, fields| {
+            if let Some(time) = fields.get(field).and_then(Value::as_u64) {
+                set_date(headers, time - seconds);
+            }
+        })
+        .await
+    }
+
+    async fn editing(
+        node_url: &str,
+        edit: impl Fn(&mut HeaderMap, &mut Map<String, Value>) + Copy + Send + Sync + 'static,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let requests = Arc::new(Mutex::new(String::new()));
@@ -129,8 +202,7 @@ impl Recorder {
                 let mut headers = response.headers().clone();
                 headers.remove(header::CONTENT_LENGTH);
                 let mut body: Value = response.json().await.unwrap();
-                let fields = body.as_object_mut().unwrap();
-                fields.retain(|name, _| !hidden_fields.contains(&name.as_str()));
+                edit(&mut headers, body.as_object_mut().unwrap());
                 (status, headers, body.to_string())
             }
         };
@@ -147,6 +219,11 @@ impl Recorder {
     fn has_seen(&self, text: &str) -> bool {
         self.requests.lock().unwrap().contains(text)
     }
+}
+
+fn set_date(headers: &mut HeaderMap, unix_seconds: u64) {
+    let date = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(unix_seconds));
+    headers.insert(header::DATE, date.parse().unwrap());
 }
 
 /// The fields that nodes before release 0.14 omit.
@@ -167,10 +244,8 @@ async fn repeat_changes_nothing_and_fails_if_the_token_differs() {
         let job = "token create job --scope read";
         let rotate = "token rotate web --overlap 1d";
 
-        // Columns: the command, its secret, its exit code, whether it changes a token, and the
-        // secrets that can lease afterward.
-        for (command, file, exit, is_change, valid) in [
-            (rotate, "a", 3, false, &[][..]),
+        let cases: &[Case<'_>] = &[
+            (rotate, "a", 3, false, &[]),
             (CREATE, "a", 0, true, &["a"]),
             (CREATE, "a", 0, false, &["a"]),
             (reordered, "a", 0, false, &["a"]),
@@ -188,7 +263,7 @@ async fn repeat_changes_nothing_and_fails_if_the_token_differs() {
             (
                 "token rotate web --overlap 0s --force",
                 "b",
-                0,
+                4,
                 false,
                 &["a", "b"],
             ),
@@ -204,24 +279,182 @@ async fn repeat_changes_nothing_and_fails_if_the_token_differs() {
             ("token rotate web --force", "a", 4, false, &["a", "b"]),
             (rotate, "c", 2, false, &["a", "b"]),
             ("token rotate web --force", "c", 0, true, &["b", "c"]),
-        ] {
-            let before = fixture.tokens();
-            let command = format!("{command} --secret-file @{file} --json");
+        ];
 
-            let output = fixture.run_at(&proxy.url, &command, "");
+        fixture.check(&proxy.url, cases);
 
-            assert_eq!(output.exit, exit, "{command}: {}", output.err);
-            assert_eq!(fixture.tokens() != before, is_change, "{command}");
-            assert_eq!(fixture.valid(&["a", "b", "c"]), valid, "{command}");
-            let report = format!(r#""changed":{is_change}"#);
-            assert_eq!(output.out.contains(&report), exit == 0, "{}", output.out);
-            assert!(!output.out.contains("hash"), "{}", output.out);
-        }
         assert!(proxy.has_seen(&fixture.read("admin.token")));
         for file in ["a", "b", "c"] {
             assert!(!proxy.has_seen(&fixture.read(file)), "{file}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replace_rotates_only_a_token_that_differs_in_its_secret_alone() {
+    for hidden_fields in [&[][..], HASHES] {
+        let fixture = Fixture::start().await;
+        let proxy = Recorder::start(&fixture.url, hidden_fields).await;
+        let replace = &format!("{CREATE} --replace");
+        let now = &format!("{replace} --overlap 0s --force");
+        let forced = &format!("{replace} --force");
+        let longer = &format!("{replace} --overlap 2h");
+        let shorter = &format!("{replace} --overlap 30m");
+        let narrower = &now.replace(" --scope read", "");
+        let wider = &format!("{now} --scope admin");
+        let other_limit = &now.replace("--lease-max 9", "--lease-max 8");
+        let other_name = &now.replace("web", "job");
+
+        let cases: &[Case<'_>] = &[
+            (now, "a", 0, true, &["a"]),
+            (now, "a", 0, false, &["a"]),
+            (replace, "b", 0, true, &["a", "b"]),
+            (replace, "b", 0, false, &["a", "b"]),
+            (forced, "b", 0, false, &["a", "b"]),
+            (longer, "b", 0, false, &["a", "b"]),
+            (shorter, "b", 4, false, &["a", "b"]),
+            (now, "b", 4, false, &["a", "b"]),
+            (narrower, "c", 4, false, &["a", "b"]),
+            (wider, "c", 4, false, &["a", "b"]),
+            (other_limit, "c", 4, false, &["a", "b"]),
+            (other_name, "b", 4, false, &["a", "b"]),
+            (now, "a", 4, false, &["a", "b"]),
+            (now, "admin.token", 4, false, &["a", "b"]),
+            (replace, "c", 2, false, &["a", "b"]),
+            (now, "c", 0, true, &["c"]),
+            (now, "c", 0, false, &["c"]),
+            (now, "b", 4, false, &["c"]),
+        ];
+
+        fixture.check(&proxy.url, cases);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn create_rejects_rotation_options_that_would_have_no_effect() {
+    let fixture = Fixture::start().await;
+
+    for options in [
+        "--replace",
+        "--replace --out @new",
+        "--overlap 0s --secret-file @a",
+        "--force --secret-file @a",
+        "--force --out @new",
+        "--overlap 0s",
+    ] {
+        fixture.expect(&format!("{CREATE} {options}"), 2);
+    }
+
+    assert_eq!(fixture.tokens(), json!({"tokens": []}));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rotation_followed_by_creation_declares_a_token() {
+    let fixture = Fixture::start().await;
+    let rotate = "token rotate web --overlap 0s --force --expires-in 90d";
+    let create = &format!("{CREATE} --expires-in 90d");
+
+    let cases: &[Case<'_>] = &[
+        (rotate, "a", 3, false, &[]),
+        (create, "a", 0, true, &["a"]),
+        (rotate, "a", 0, false, &["a"]),
+        (create, "a", 0, false, &["a"]),
+        (rotate, "b", 0, true, &["b"]),
+        (create, "b", 0, false, &["b"]),
+        (rotate, "b", 0, false, &["b"]),
+    ];
+
+    fixture.check(&fixture.url, cases);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn remaining_times_follow_the_clock_of_the_cluster() {
+    const YEAR: i64 = 365 * 24 * 60 * 60;
+    for offset in [YEAR, -YEAR] {
+        let fixture = Fixture::start().await;
+        let proxy = Recorder::with_clock_offset(&fixture.url, offset).await;
+        let declared = &format!("{CREATE} --replace --overlap 7d --expires-in 90d");
+        let no_times = &format!("{CREATE} --replace");
+        let longer = &declared.replace("90d", "91d");
+        let shorter = &declared.replace("90d", "89d");
+        let shorter_overlap = &declared.replace("7d", "6d");
+        let create = &format!("{CREATE} --expires-in 89d");
+        let rotate = "token rotate web --expires-in 89d";
+
+        let cases: &[Case<'_>] = &[
+            (declared, "a", 0, true, &["a"]),
+            (declared, "a", 0, false, &["a"]),
+            (declared, "b", 0, true, &["a", "b"]),
+            (declared, "b", 0, false, &["a", "b"]),
+            (no_times, "b", 0, false, &["a", "b"]),
+            (longer, "b", 0, false, &["a", "b"]),
+            (shorter, "b", 4, false, &["a", "b"]),
+            (shorter_overlap, "b", 4, false, &["a", "b"]),
+            (create, "b", 4, false, &["a", "b"]),
+            (rotate, "b", 4, false, &["a", "b"]),
+            (declared, "c", 2, false, &["a", "b"]),
+        ];
+
+        fixture.check(&proxy.url, cases);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeat_waits_out_a_small_excess_and_rejects_a_larger_one() {
+    let fixture = Fixture::start().await;
+    let small = Recorder::with_time_left(&fixture.url, "former_expires_at", 2).await;
+    let large = Recorder::with_time_left(&fixture.url, "former_expires_at", 11).await;
+    let repeat = "token rotate web --secret-file @b --overlap 0s";
+    fixture.expect(&format!("{CREATE} --secret-file @a"), 0);
+    fixture.expect("token rotate web --secret-file @b --overlap 2s", 0);
+
+    let output = fixture.run_at(&small.url, repeat, "");
+
+    assert_eq!((output.exit, output.err.as_str()), (0, ""));
+    assert_eq!(fixture.valid(&["a", "b"]), ["b"]);
+    assert_eq!(fixture.run_at(&large.url, repeat, "").exit, 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn suggested_rotation_gives_the_token_the_declared_times() {
+    const NEW: &str = "web.new.token";
+    // Columns: the options of the declaration of `b`, those of the rejected one, and the secrets
+    // that can lease after the fix.
+    for (earlier, options, valid) in [
+        ("--overlap 7d", "--overlap 0s --force", &[NEW][..]),
+        ("--overlap 7d", "--overlap 90m", &["b", NEW]),
+        ("--overlap 0s", "--expires-in 36h", &["b", NEW]),
+        ("--expires-in 90d", "--expires-in 36h", &["b", NEW]),
+        ("--expires-in 0s", "--expires-in 1d", &[NEW]),
+    ] {
+        let fixture = Fixture::start().await;
+        fixture.expect(&format!("{CREATE} --secret-file @a"), 0);
+        fixture.expect(&format!("{CREATE} --secret-file @b --replace {earlier}"), 0);
+        let declare = format!("{CREATE} --replace {options} --secret-file");
+        let error = fixture.expect(&format!("{declare} @b"), 4).err;
+
+        assert_eq!(fixture.shell(error.split('`').nth(1).unwrap()), 0);
+
+        assert_eq!(fixture.valid(&["a", "b", NEW]), valid, "{options}");
+        let repeat = fixture.expect(&format!("{declare} @{NEW}"), 0);
+        assert!(repeat.out.contains("(unchanged)"), "{}", repeat.out);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn declared_secret_stays_invalid_after_the_documented_response_to_a_leak() {
+    let fixture = Fixture::start().await;
+    write(&fixture.directory, "api.token", &fixture.read("a"));
+    let declaration = documented_command("Declare a token", 1);
+    assert_eq!(fixture.shell(&declaration), 0);
+
+    assert_eq!(fixture.shell(&documented_command("Revoke a token", 1)), 0);
+
+    assert_eq!(fixture.shell(&declaration), 4);
+    let files = ["api.token", "api.new.token"];
+    assert_eq!(fixture.valid(&files), ["api.new.token"]);
+    fs::rename(fixture.path("api.new.token"), fixture.path("api.token")).unwrap();
+    assert_eq!(fixture.shell(&declaration), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -236,7 +469,12 @@ async fn repeat_does_not_renew_a_secret() {
     fixture.expect(&format!("{create} --expires-in 90d"), 0);
     fixture.expect("token rotate web --secret-file @a", 0);
     fixture.expect(&format!("{create} --expires-in 91d"), 4);
-    fixture.expect(create, 4);
+    assert!(
+        fixture
+            .expect(create, 4)
+            .err
+            .contains("add --expires-in 90d")
+    );
     assert!(fixture.expect(expired, 4).err.contains("has expired"));
     fixture.expect("token rotate old --secret-file @b", 4);
 
@@ -247,7 +485,9 @@ async fn repeat_does_not_renew_a_secret() {
 async fn revoked_token_is_created_again_but_not_rotated() {
     let fixture = Fixture::start().await;
     fixture.expect(&format!("{CREATE} --secret-file @a"), 0);
-    fixture.expect("token revoke web", 0);
+    let revoked = fixture.expect("token revoke web --json", 0);
+    assert_eq!(revoked.out, "{\"changed\":true,\"name\":\"web\"}\n");
+    fixture.expect("token revoke web --json", 3);
 
     fixture.expect("token rotate web --secret-file @a --force", 3);
     assert!(fixture.valid(&["a"]).is_empty());
@@ -419,14 +659,9 @@ async fn restore_runbook_brings_back_the_current_secrets() {
         .split_once("# After the restore\n")
         .unwrap();
     assert!(step.contains("(security.md#declare-a-token)"));
-    let (_, section) = read_page("docs/operate/security.md")
-        .split_once("# Declare a token\n")
-        .unwrap();
-    let declaration = &examples(section)[1].command;
+    let declaration = documented_command("Declare a token", 1);
     for name in ["kept", "rotated", "overlapping", "created"] {
-        let script = format!("{{ {}; }} >&2; echo $?", declaration.replace("api", name));
-        let (exit, printed) = run(new.directory.path(), &new.url, &script);
-        assert_eq!(exit, "0\n", "{name}: {printed}");
+        assert_eq!(new.shell(&declaration.replace("api", name)), 0, "{name}");
     }
 
     assert_eq!(new.valid(&files), current);

@@ -45,8 +45,20 @@ impl Tokens<'_> {
     /// [`ClientError::Refused`] if the token does not exist. [`ClientError::Unavailable`] if no
     /// node responds.
     pub async fn get(self, name: &TokenName) -> Result<TokenBody, ClientError> {
+        let (token, _) = self.get_with_date(name).await?;
+        Ok(token)
+    }
+
+    /// Like [`Tokens::get`], but also returns the response's `Date` header.
+    #[doc(hidden)]
+    pub async fn get_with_date(
+        self,
+        name: &TokenName,
+    ) -> Result<(TokenBody, Option<String>), ClientError> {
         let request = Request::new(Method::GET, format!("{PATH}/{name}"), Effect::None);
-        self.client.call(request).await?.parse_body(Some)
+        let response = self.client.call(request).await?;
+        let date = response.date().map(str::to_owned);
+        response.parse_body(|token| Some((token, date)))
     }
 
     /// Creates a token, or rotates the secret of an existing one.

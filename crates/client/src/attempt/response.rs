@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use highwater_common::wire::{Problem, ProblemOutcome, REPLAYED_HEADER};
-use reqwest::header::{HeaderMap, RETRY_AFTER};
+use reqwest::header::{DATE, HeaderMap, HeaderValue, RETRY_AFTER};
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -87,7 +87,10 @@ pub(crate) struct SuccessResponse {
 
 /// The body of a successful response.
 enum ResponseBody {
-    Buffered(Vec<u8>),
+    Buffered {
+        body: Vec<u8>,
+        date: Option<HeaderValue>,
+    },
     /// The body is still in transit, and the caller reads it.
     Streaming(Response),
 }
@@ -129,6 +132,14 @@ impl SuccessResponse {
         self.node_id
     }
 
+    /// Returns the `Date` header of a buffered response.
+    pub(crate) fn date(&self) -> Option<&str> {
+        match &self.content {
+            ResponseBody::Buffered { date, .. } => date.as_ref()?.to_str().ok(),
+            ResponseBody::Streaming(_) => None,
+        }
+    }
+
     /// Returns whether the node replayed the result of an earlier request with the same idempotency
     /// key.
     pub(crate) fn is_replay(&self) -> bool {
@@ -156,7 +167,7 @@ impl SuccessResponse {
     /// Deserializes the body without consuming the response.
     pub(crate) fn peek_body<'a, B: Deserialize<'a>>(&'a self) -> Option<B> {
         match &self.content {
-            ResponseBody::Buffered(body) => serde_json::from_slice(body).ok(),
+            ResponseBody::Buffered { body, .. } => serde_json::from_slice(body).ok(),
             ResponseBody::Streaming(_) => None,
         }
     }
@@ -175,7 +186,7 @@ impl SuccessResponse {
     pub(crate) fn into_stream(self) -> Result<(NodeUrl, Response), ClientError> {
         match self.content {
             ResponseBody::Streaming(response) => Ok((self.node, response)),
-            ResponseBody::Buffered(_) => Err(self.malformed_error()),
+            ResponseBody::Buffered { .. } => Err(self.malformed_error()),
         }
     }
 
@@ -230,7 +241,8 @@ pub(crate) async fn classify_response(
         }
     };
     if status.is_success() {
-        return success(ResponseBody::Buffered(body));
+        let date = headers.get(DATE).cloned();
+        return success(ResponseBody::Buffered { body, date });
     }
     let retry_after = retry_after(&headers);
     match serde_json::from_slice::<Problem>(&body) {

@@ -1,42 +1,51 @@
 //! `--secret-file`: registers a secret that the operator already has.
 //!
 //! A deployment tool repeats its commands. A repeat changes nothing, and succeeds only if the token
-//! is as the command declares it.
+//! is as the command declares it. Every comparison precedes the only request that changes the
+//! token, so a rejected command changes nothing.
 
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
-use highwater_client::Client;
+use highwater_client::{ChangeStatus, Client};
 use highwater_common::secrets::{self, SecretError, TokenSecret};
 use highwater_common::sequence::{Scopes, TokenLimits, TokenName};
 use highwater_common::wire::{ProblemCode, PutTokenBody, TokenBody};
-use serde::Serialize;
 use tokio::time::Instant;
 
+use super::dated_token::DatedToken;
 use super::secret_role::SecretRole;
 use super::{
-    RotateArgs, hash, overlap_left, reject_overlap, seconds_until, warn_unconfirmed, without_hashes,
+    RotationArgs, SecretArgs, hash, reject_overlap, rotation_command, warn_unconfirmed,
+    without_hashes,
 };
-use crate::cli::args::block_on;
+use crate::cli::args::{Connect, block_on};
 use crate::cli::diagnostic::{Diagnostic, one_line};
 use crate::cli::error::CliError;
-use crate::cli::humanize::short_duration;
+use crate::cli::humanize::{exact_duration, short_duration};
 use crate::cli::output::Output;
 
-const NEW_SECRET: &str = "generate a new secret with `highwater token generate --out FILE`";
+/// The seconds by which a secret may outlast `--overlap` or `--expires-in` in a repeat, because the
+/// repeat can reach a node whose clock is behind. The command waits for that long, and fails if the
+/// excess is larger. Test: `repeat_waits_out_a_small_excess_and_rejects_a_larger_one`.
+const EXCESS_SECONDS_MAX: u64 = 10;
 
-/// The JSON output for a declared token.
-#[derive(Debug, Serialize)]
-struct DeclaredToken {
-    changed: bool,
-    #[serde(flatten)]
-    body: TokenBody,
+/// What `token create` does if the token differs only in its secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OtherSecret {
+    Reject,
+    Replace,
 }
 
 /// The secret from `--secret-file`, and the token that should have it.
 pub(super) struct DeclaredSecret<'a> {
     secret: TokenSecret,
     name: &'a TokenName,
-    client: &'a Client,
+    args: &'a SecretArgs,
+    rotation: &'a RotationArgs,
+    connect: &'a Connect,
+    client: Client,
     /// The start of the command's timeout, which covers all its requests.
     began: Instant,
 }
@@ -47,19 +56,29 @@ impl<'a> DeclaredSecret<'a> {
     pub(super) fn read(
         path: &Path,
         name: &'a TokenName,
-        client: &'a Client,
+        args: &'a SecretArgs,
+        rotation: &'a RotationArgs,
+        connect: &'a Connect,
     ) -> Result<Self, CliError> {
         Ok(Self {
+            client: connect.client()?,
             secret: secrets::read_token(path).map_err(|error| unusable_file(&error))?,
             name,
-            client,
+            args,
+            rotation,
+            connect,
             began: Instant::now(),
         })
     }
 
-    /// Creates the token as in `request`, unless it exists with this secret.
-    pub(super) fn create(&self, request: PutTokenBody, output: &Output) -> Result<(), CliError> {
-        let token = match block_on(self.client.tokens().get(self.name))? {
+    /// Creates the token as in `request`, unless it exists.
+    pub(super) fn create(
+        &self,
+        request: PutTokenBody,
+        other_secret: OtherSecret,
+        output: &Output,
+    ) -> Result<(), CliError> {
+        let token = match block_on(DatedToken::read(&self.client, self.name))? {
             Ok(token) => token,
             Err(error)
                 if error.problem().and_then(ProblemCode::of) == Some(ProblemCode::UnknownToken) =>
@@ -69,44 +88,51 @@ impl<'a> DeclaredSecret<'a> {
             Err(error) => return Err(error.into()),
         };
         if let Some(scopes) = &request.scopes {
-            self.check_permissions(&token, scopes, request.limits.unwrap_or_default())?;
+            self.check_permissions(&token.body, scopes, request.limits.unwrap_or_default())?;
         }
-        if !self.is_current(&token)? {
-            return Err(self.conflict(
+        if self.is_current(&token.body)? {
+            self.check_lifetime(&token)?;
+            return self.repeat(token, output);
+        }
+        match other_secret {
+            OtherSecret::Replace => self.replace(&token, output),
+            OtherSecret::Reject => Err(self.conflict(
                 "it exists with another secret",
-                "use another name, or replace its secret with `highwater token rotate` and the \
-                 same --secret-file",
-            ));
+                "use another name, or add --replace to rotate the token to this secret",
+            )),
         }
-        self.check_lifetime(&token, request.expires_in_seconds)?;
-        self.report_repeat(token, output)
     }
 
-    /// Rotates the token as in `request`, unless it already has this secret.
-    pub(super) fn rotate(
-        &self,
-        args: &RotateArgs,
-        request: PutTokenBody,
-        output: &Output,
-    ) -> Result<(), CliError> {
-        let token = block_on(self.client.tokens().get(self.name))??;
-        if self.is_current(&token)? {
-            // Without --expires-in, a rotation keeps any lifetime.
-            if request.expires_in_seconds.is_some() {
-                self.check_lifetime(&token, request.expires_in_seconds)?;
-            }
-            return self.report_repeat(token, output);
+    /// Rotates the token, unless it already has this secret.
+    pub(super) fn rotate(&self, output: &Output) -> Result<(), CliError> {
+        let token = block_on(DatedToken::read(&self.client, self.name))??;
+        if !self.is_current(&token.body)? {
+            return self.replace(&token, output);
         }
-        if !args.force {
-            reject_overlap(&token)?;
+        // Without --expires-in, a rotation keeps any lifetime.
+        if self.args.expires_in.is_some() {
+            self.check_lifetime(&token)?;
         }
-        self.register(request, "rotated", output)
+        self.repeat(token, output)
+    }
+
+    /// Rotates a token that has another secret.
+    fn replace(&self, token: &DatedToken, output: &Output) -> Result<(), CliError> {
+        if !self.rotation.force {
+            reject_overlap(token)?;
+        }
+        self.register(self.rotation.request(self.args), "rotated", output)
     }
 
     /// Returns whether this is the token's current secret. Fails if it is the previous one, which
     /// cannot become current again.
     fn is_current(&self, token: &TokenBody) -> Result<bool, CliError> {
-        match block_on(SecretRole::of(&self.secret, token, self.client, self.began))?? {
+        match block_on(SecretRole::of(
+            &self.secret,
+            token,
+            &self.client,
+            self.began,
+        ))?? {
             SecretRole::Current => Ok(true),
             SecretRole::Unrelated => Ok(false),
             SecretRole::Previous => Err(self.conflict(
@@ -137,52 +163,100 @@ impl<'a> DeclaredSecret<'a> {
         Ok(())
     }
 
-    /// Fails if the current secret is known to have another lifetime than `seconds`.
-    fn check_lifetime(&self, token: &TokenBody, seconds: Option<u64>) -> Result<(), CliError> {
+    /// Fails if the current secret is known to have another lifetime than `--expires-in`.
+    fn check_lifetime(&self, token: &DatedToken) -> Result<(), CliError> {
+        let body = &token.body;
         // The cluster does not report when the lifetime of a rotated secret began.
-        if token.expires_at.is_some() && token.former_expires_at.is_some() {
+        if body.expires_at.is_some() && body.former_expires_at.is_some() {
             return Ok(());
         }
-        let lifetime = token
-            .expires_at
-            .map(|at| at.saturating_sub(token.created_at));
-        if lifetime == seconds {
+        let lifetime = body.expires_at.map(|at| at.saturating_sub(body.created_at));
+        if lifetime == self.args.expires_in_seconds() {
             return Ok(());
         }
-        let lifetime = lifetime.map_or_else(|| "unlimited".to_owned(), short_duration);
+        let lifetime = lifetime.map_or_else(|| "unlimited".to_owned(), exact_duration);
+        let fix = match self.args.expires_in {
+            Some(_) => self.rotation_advice(token),
+            None => format!("add --expires-in {lifetime}, because no rotation removes a lifetime"),
+        };
         Err(self.conflict(
             &format!("its secret has another lifetime ({lifetime})"),
-            &format!("to change the lifetime, {NEW_SECRET}, and rotate the token to it"),
+            &fix,
         ))
     }
 
-    /// Reports a token that already has this secret. Fails if the secret has expired.
-    fn report_repeat(&self, token: TokenBody, output: &Output) -> Result<(), CliError> {
-        if token
-            .expires_at
-            .is_some_and(|at| seconds_until(at).is_none())
-        {
-            let fix = format!("{NEW_SECRET}, and rotate the token to it");
-            return Err(self.conflict("the secret in --secret-file has expired", &fix));
+    /// Reports a token that already has this secret, once no secret outlasts the command's times.
+    /// Fails if the secret has expired.
+    fn repeat(&self, mut token: DatedToken, output: &Output) -> Result<(), CliError> {
+        if token.lifetime_left() == Some(0) {
+            let why = "the secret in --secret-file has expired";
+            return Err(self.conflict(why, &self.rotation_advice(&token)));
         }
-        let overlap = overlap_left(&token);
+        let excess = self
+            .overlap_excess(&token)?
+            .max(self.lifetime_excess(&token)?);
+        if excess > 0 {
+            // The cluster rounds its times down to seconds.
+            thread::sleep(Duration::from_secs(excess + 1));
+            token.now += excess + 1;
+        }
+        let overlap = token.overlap_left();
+        let body = without_hashes(token.body);
         let text = format!(
             "{} ({}) has this secret (unchanged)",
-            token.name, token.scopes
+            body.name, body.scopes
         );
-        let body = without_hashes(token);
-        output.data(
-            text,
-            &DeclaredToken {
-                changed: false,
-                body,
-            },
-        )?;
+        output.with_changed(text, &body, ChangeStatus::NotNeeded)?;
         if let Some(left) = overlap {
             let left = short_duration(left);
             output.note(format_args!("the previous secret stays valid for {left}"));
         }
         Ok(())
+    }
+
+    /// Returns the seconds by which the previous secret outlasts an explicit `--overlap`. Fails if
+    /// they exceed the limit.
+    fn overlap_excess(&self, token: &DatedToken) -> Result<u64, CliError> {
+        let left = token.overlap_left().unwrap_or(0);
+        excess(left, self.rotation.overlap).ok_or_else(|| {
+            let left = short_duration(left);
+            let why =
+                format!("the previous secret stays valid for {left}, which exceeds --overlap");
+            let advice = self.rotation_advice(token);
+            self.conflict(
+                &why,
+                &format!("omit --overlap to accept that; otherwise {advice}"),
+            )
+        })
+    }
+
+    /// Returns the seconds by which the current secret outlasts an explicit `--expires-in`. Fails
+    /// if they exceed the limit.
+    fn lifetime_excess(&self, token: &DatedToken) -> Result<u64, CliError> {
+        let left = token.lifetime_left().unwrap_or(u64::MAX);
+        excess(left, self.args.expires_in).ok_or_else(|| {
+            let left = short_duration(left);
+            let why = format!("its secret stays valid for {left}, which exceeds --expires-in");
+            self.conflict(&why, &self.rotation_advice(token))
+        })
+    }
+
+    /// Returns the advice for giving the token the command's times, which only a rotation can set.
+    fn rotation_advice(&self, token: &DatedToken) -> String {
+        let overlap = exact_duration(self.rotation.overlap_seconds());
+        let mut options = format!("--overlap {overlap}");
+        if let Some(seconds) = self.args.expires_in_seconds() {
+            options.push_str(&format!(" --expires-in {}", exact_duration(seconds)));
+        }
+        let mut effect = format!("revokes the current secret after {overlap}");
+        if token.overlap_left().is_some() {
+            options.push_str(" --force");
+            effect.push_str(" and the previous one immediately");
+        }
+        let command = rotation_command(self.name, &options, self.connect);
+        format!(
+            "run `{command}`, which {effect}; then deploy the new file, and use it as --secret-file"
+        )
     }
 
     /// Sends the secret's hash to the cluster, and reports `change`.
@@ -197,7 +271,8 @@ impl<'a> DeclaredSecret<'a> {
         // that secret would keep all permissions.
         if tokens.is_own_secret(&self.secret) {
             let why = "--secret-file holds the same secret as --token-file";
-            return Err(self.conflict(why, NEW_SECRET));
+            let fix = "generate a new secret with `highwater token generate --out FILE`";
+            return Err(self.conflict(why, fix));
         }
         let request = PutTokenBody {
             hash: hash(&self.secret),
@@ -206,13 +281,7 @@ impl<'a> DeclaredSecret<'a> {
         let body = block_on(tokens.put_since(self.began, self.name, &request))??;
         warn_unconfirmed(&body.unconfirmed, output);
         let text = format!("{} ({}) {change}", body.name, body.scopes);
-        output.data(
-            text,
-            &DeclaredToken {
-                changed: true,
-                body,
-            },
-        )
+        output.with_changed(text, &body, ChangeStatus::Made)
     }
 
     fn conflict(&self, why: &str, fix: &str) -> CliError {
@@ -221,6 +290,13 @@ impl<'a> DeclaredSecret<'a> {
             diagnostic: what.because(why).hint(fix),
         }
     }
+}
+
+/// Returns the seconds by which `left` exceeds a declared time, or `None` if they are too many to
+/// wait for.
+fn excess(left: u64, declared: Option<Duration>) -> Option<u64> {
+    let excess = declared.map_or(0, |time| left.saturating_sub(time.as_secs()));
+    (excess <= EXCESS_SECONDS_MAX).then_some(excess)
 }
 
 fn unusable_file(error: &SecretError) -> CliError {

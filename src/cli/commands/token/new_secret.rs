@@ -6,13 +6,12 @@ use std::path::Path;
 use highwater_client::{BuildError, Client};
 use highwater_common::secrets::{StagedSecret, TokenSecret};
 use highwater_common::sequence::TokenName;
-use highwater_common::shell::quote;
 use highwater_common::wire::{ProblemOutcome, PutTokenBody, TokenBody};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{SecretArgs, UNKNOWN_OUTCOME_RUNBOOK, hash, warn_unconfirmed};
+use super::{SecretArgs, UNKNOWN_OUTCOME_RUNBOOK, hash, rotation_command, warn_unconfirmed};
 use crate::cli::args::{Connect, block_on};
 use crate::cli::diagnostic::{Diagnostic, one_line};
 use crate::cli::error::CliError;
@@ -131,12 +130,10 @@ impl<'a> NewSecret<'a> {
 
     /// Returns the advice for replacing a lost secret.
     fn replacement(&self, name: &TokenName) -> String {
-        let file = quote(&format!("{name}.new.token"));
-        let connection = self.connect.arguments();
+        let command = rotation_command(name, "--force", self.connect);
         format!(
-            "`highwater token rotate {name} --force --out {file}{connection}` issues another \
-             secret, and immediately revokes any secret that clients still use; see \
-             {LOST_SECRET_RUNBOOK}"
+            "`{command}` issues another secret, and immediately revokes any secret that clients \
+             still use; see {LOST_SECRET_RUNBOOK}"
         )
     }
 }
