@@ -128,6 +128,21 @@ class Events(Event):
         self.check(self.original, self.address_on(clone))
         self.assert_shared(*self.ids, *self.insert_on(self.server), *self.insert_on(clone))
 
+    def test_first_advice_for_a_clone_gives_a_staging_copy_its_own_sequence(self):
+        clone = Postgres(self, primary=self.server)
+        clone.run("SELECT pg_promote()")
+        staging = self.address_on(clone)
+        mark = self.cluster.mark(self.sequence)
+        self.assertRegex(self.cluster.convert(staging, code=CONFLICT), "hint: [^;]*staging copy[^;]*#staging-copies")
+
+        self.cluster.postgres("uninstall", staging, "--yes")
+        with clone.connect("app", self.original.name) as app:
+            app.execute(span(GUIDE, "ALTER SEQUENCE").replace("photos", self.table))
+        self.convert_natively(staging, "--prefix", "staging.")
+
+        self.check(staging)
+        self.assertEqual(self.cluster.mark(self.sequence), mark)
+
     def test_clone_of_a_shard_with_a_buffer_needs_no_option(self):
         self.convert(self.original, "--reserve=15m")
         clone = Postgres(self, primary=self.server)

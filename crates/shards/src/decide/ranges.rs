@@ -15,6 +15,7 @@ use crate::decide::margin::{Counter, CounterId, Limits};
 use crate::decide::peers;
 use crate::decide::range_size::Sizes;
 use crate::decide::reading::Reading;
+use crate::decide::rules::STAGING;
 use crate::decide::unused::{self, Holder, Taken};
 use crate::error::{Finding, Risk};
 use crate::state::database::{Database, ShardId};
@@ -253,9 +254,10 @@ fn owner_address(
         "this database has the ranges of {old}, so it may be a promoted replica or a clone"
     );
     let hint = format!(
-        "if that database is still a shard, list it too; if it still takes inserts, or this one has lost commits \
-         as in an asynchronous failover, run `convert` with --renew on only this shard, and then without it on \
-         all shards; if it is this database, or was stopped and no commit was lost, {}",
+        "if this database is a staging copy, see {STAGING}; otherwise, if that database is still a shard, \
+         list it too; if it still takes inserts, or this one has lost commits as in an asynchronous failover, \
+         run `convert` with --renew on only this shard, and then without it on all shards; if it is this \
+         database, or was stopped and no commit was lost, {}",
         peers::forget_hint(&[old])
     );
     Err(Finding::new(what, hint)

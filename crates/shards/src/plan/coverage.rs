@@ -9,7 +9,7 @@ use crate::decide::Wanted;
 use crate::decide::decision::PlannedSequence;
 use crate::decide::ranges;
 use crate::decide::recovery;
-use crate::decide::rules::CONVERT_HINT;
+use crate::decide::rules::{CONVERT_HINT, STAGING};
 use crate::error::{Finding, Risk};
 use crate::plan::comparison::Comparison;
 use crate::state::keys::{Key, LocalSequence};
@@ -54,7 +54,10 @@ impl Gaps {
             let what = format!(
                 "the sequence {relation} is not selected, but has a range of {old}, so this database may be a clone"
             );
-            let hint = "select its tables too; see docs/operate/shards.md#copies-and-rewinds";
+            let hint = format!(
+                "if this database is a staging copy, see {STAGING}; otherwise select its tables too, \
+                 and see docs/operate/shards.md#copies-and-rewinds"
+            );
             let finding = Finding::new(what, hint).risking(Risk::RepeatedIds);
             self.obstacles.push(
                 finding

@@ -59,10 +59,10 @@ fn another_address_is_an_obstacle() {
     let Finding { what, hint, .. } = replaced().run(&native()).unwrap_err();
 
     assert!(what.contains(OLD_ADDRESS), "{what}");
-    assert!(
-        hint.contains("--renew") && hint.contains("--forget"),
-        "{hint}"
-    );
+    // A renewal would spend production's ids for a staging copy.
+    let (first_advice, _) = hint.split_once("--renew").unwrap();
+    assert!(first_advice.contains("#staging-copies"), "{hint}");
+    assert!(hint.contains("--forget"), "{hint}");
 }
 
 #[test]
