@@ -83,6 +83,16 @@ class Conversion(Case):
     def convert(self, *arguments):
         return json.loads(self.cluster.convert(*arguments, "--json"))
 
+    def convert_with_problems(self, *arguments):
+        """Returns the result of a run that finishes with problems, which its standard error must name too."""
+        command = self.cluster.postgres_command("convert", *arguments, "--yes", "--json")
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+        self.assertEqual(done.returncode, CONFLICT, done.stdout + done.stderr)
+        result = json.loads(done.stdout)
+        for problem in result["problems"]:
+            self.assertIn(problem["what"], done.stderr)
+        return result
+
     def check(self, *arguments, code=0):
         return self.cluster.postgres("check", *arguments, code=code)
 

@@ -85,11 +85,16 @@ postgres_tests! {
     check_accounts_for_sequences_objects_and_shards: "test_check",
     #[ignore = "extends convert_handles_common_schemas: run scripts/test-release"]
     convert_leaves_no_key_counting_locally: "test_coverage",
+    convert_refuses_a_new_key_without_all_shards_and_a_list_of_copies: "test_coverage.Rules",
     late_shard_needs_the_shards_that_may_hold_its_ids: "test_late_shards",
     convert_fails_once_if_workers_have_leased_stored_ids: "test_early_grants",
     #[ignore = "tests false alarms: run scripts/test-release"]
     convert_only_warns_about_expected_or_equal_rows: "test_collisions.HarmlessRuns",
     convert_fails_once_if_a_new_key_has_a_collision: "test_collisions.NewKeys",
+    convert_compares_the_highest_ids_of_a_new_key: "test_collisions.HighestIds",
+    runbook_renumbers_a_rebuilt_table: "test_renumbering.RebuiltTable",
+    #[ignore = "extends runbook_renumbers_a_rebuilt_table: run scripts/test-release"]
+    runbook_renumbers_other_tables_and_more_shards: "test_renumbering.OtherCases",
     #[ignore = "tests a report: run scripts/test-release"]
     convert_reports_each_change_to_a_converted_shard: "test_other_changes",
     check_finds_stored_ids_in_many_schemas: "test_many_schemas.StoredIds",

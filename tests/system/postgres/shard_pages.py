@@ -6,7 +6,8 @@ from tools import ROOT
 GUIDE = (ROOT / "docs/guide/shards.md").read_text()
 REFERENCE = (ROOT / "docs/reference/shards.md").read_text()
 RUNBOOKS = (ROOT / "docs/operate/shards.md").read_text()
-BUFFERED_RENUMBERING = block(RUNBOOKS, "Keys that already collide").replace("nextval", "highwater.next_id")
+RENUMBERING_SQL = block(RUNBOOKS, "Keys that already collide")
+RENUMBERING_COMMANDS = block(RUNBOOKS, "Keys that already collide", "sh")
 # Gives a key a local sequence by hand, for the mark 2000000 and the first of 2 shards.
 LOCAL_SEQUENCE = """
     CREATE SEQUENCE photos_id_seq START 2000001 INCREMENT 2 OWNED BY photos.id;

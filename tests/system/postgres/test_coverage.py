@@ -58,6 +58,40 @@ class Shards(Reports):
         return shards
 
 
+class Rules(Shards, Native):
+    """One small case of each rule for a list of shards, after the runs that the rule must allow."""
+
+    def test_new_key_is_refused_while_a_shard_is_unlisted(self):
+        first, second = self.converted("SELECT", "--native")
+        self.assertIn("is not listed", str(self.convert(first)["warnings"]))
+        for shard in first, second:
+            shard.run(NEW_TABLE)
+        self.convert(first, "--skip", f"{self.table}_new")
+
+        (obstacle,) = self.obstacles(first)
+        (renewal_obstacle,) = self.obstacles(first, "--renew")
+
+        self.assertIn("_new.id would keep counting locally there", obstacle["what"])
+        self.assertIn("_new.id is not converted", renewal_obstacle["what"])
+        self.assertNotIn(f"{self.table}_new", self.cluster.cli("sequence", "list"))
+        self.convert(first, second)
+        self.assert_shared(first.insert("photos_new"), second.insert("photos_new"))
+
+    def test_list_of_only_copies_is_refused(self):
+        shards = self.converted("SELECT", "--native")
+        copies = [self.copy(shard) for shard in shards]
+        self.preview(shards[0], copies[0])
+        self.preview(copies[0], "--renew")
+        mark = self.cluster.mark(self.sequence)
+
+        (obstacle,) = self.obstacles(*copies)
+
+        self.assertIn("each listed database is a copy", obstacle["what"])
+        self.assertEqual(self.cluster.mark(self.sequence), mark)
+        self.convert(*copies, *hinted_option(obstacle["hint"], "--forget"))
+        self.assert_shared(*(shard.insert() for shard in shards + copies))
+
+
 class HarmlessRuns(Shards):
     def test_one_shard_without_a_new_key_is_converted_alone(self):
         for setting in "--native", "--reserve=15m":

@@ -1,7 +1,5 @@
 """Converts keys whose sequence exists before the conversion. See "Sequence names" in docs/reference/shards.md."""
 
-import json
-
 from conversion import CONFLICT, MARGIN
 from shards import ListeningCluster
 from test_check import Reports
@@ -67,7 +65,7 @@ class EarlyGrants(Reports):
                 shards = [self.shard(rows), self.shard()]
                 self.assertIn(PROBLEM, self.cluster.convert(*shards, setting, "--dry-run", code=CONFLICT))
 
-                result = json.loads(self.cluster.convert(*shards, setting, "--json", code=CONFLICT))
+                result = self.convert_with_problems(*shards, setting)
 
                 (problem,) = result["problems"]
                 self.assertIn(f"the id 100, which {self.sequence} has already granted", problem["what"])

@@ -13,7 +13,7 @@ from orm_support import class_scope
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import block, commands, output_pattern, section, span
-from shard_pages import BUFFERED_RENUMBERING, GUIDE, LOCAL_SEQUENCE, REFERENCE, RUNBOOKS
+from shard_pages import GUIDE, LOCAL_SEQUENCE, REFERENCE, RENUMBERING_COMMANDS, RENUMBERING_SQL, RUNBOOKS
 from shards import INSERT
 
 Printed = namedtuple("Printed", "output screen")
@@ -134,6 +134,10 @@ class Pages(Case):
                 cursor = connection.execute(statement)
                 rows += cursor.fetchall() if cursor.description else []
         return [row[0] for row in rows]
+
+    def renumber(self, sql=RENUMBERING_SQL, script=RENUMBERING_COMMANDS, code=0):
+        (self.home / "renumber.sql").write_text(sql)
+        self.shell(script, code=code)
 
     def assert_shared(self, ids, above=MARGIN):
         self.assertEqual(len(set(ids)), len(ids))
@@ -301,19 +305,6 @@ class Recipes(Pages):
 
         self.assert_shared(self.sql(INSERT), above=max(ids))
 
-    def test_renumbering_changes_only_the_old_keys_and_their_references(self):
-        self.sql("CREATE TABLE likes (photo_id integer REFERENCES photos); INSERT INTO likes VALUES (5000)")
-        self.convert()
-        new = self.sql(INSERT)
-        start = int(re.search(r"(?i)start\W+(\d+)", self.shell(span(RUNBOOKS, "highwater sequence show")).output)[1])
-
-        self.sql(BUFFERED_RENUMBERING.replace("1000000", str(start - 1)), ["shard2"])
-
-        kept, renumbered = self.sql("TABLE likes")
-        self.assertCountEqual(self.sql("TABLE photos"), [kept, renumbered, *new])
-        self.assert_shared([renumbered, *new])
-        self.shell(CHECK)
-
 
 class NativeRecipes(Pages):
     def create(self, key="serial"):
@@ -364,8 +355,10 @@ class NativeRecipes(Pages):
         self.sql("CREATE TABLE likes (photo_id bigint REFERENCES photos); INSERT INTO likes VALUES (5000)")
         self.shell(f"{CONVERT} --native")
         unlock, lock = (span(RUNBOOKS, f"ALTER TABLE photos ALTER id SET GENERATED {it}") for it in ("BY", "ALWAYS"))
-        for statement in [unlock, block(RUNBOOKS, "Keys that already collide"), lock]:
-            self.sql(statement, ["shard2"])
+        self.renumber(code=3)
+        self.sql(unlock, ["shard2"])
+        self.renumber()
+        self.sql(lock, ["shard2"])
         dump = f"{span(RUNBOOKS, 'pg_dump --data-only')} -t photos shard1 | psql -X1 -v ON_ERROR_STOP=1 shard2"
         self.assertIn("setval", self.shell(dump, code=3).screen)
 

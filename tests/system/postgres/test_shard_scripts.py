@@ -14,7 +14,7 @@ from nodes import Case, Node, cli, wait_until
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import commands, output_pattern
-from shard_pages import BUFFERED_RENUMBERING, LOCAL_SEQUENCE
+from shard_pages import LOCAL_SEQUENCE, RENUMBERING_COMMANDS, RENUMBERING_SQL
 from shards import INSERT, SCRIPT, value
 from tools import ROOT, run
 
@@ -168,6 +168,12 @@ class Scripts(Case):
 
 
 class Conversion(Scripts):
+    def renumber(self, first, second, sql=RENUMBERING_SQL):
+        (self.home / "renumber.sql").write_text(sql)
+        script = RENUMBERING_COMMANDS.replace("shard1", shlex.quote(first.address()))
+        done = self.shell(script.replace("shard2", shlex.quote(second.address())))
+        self.assertEqual(done.returncode, 0, done.stdout)
+
     def return_to_local_sequences(self):
         self.assertIsNone(self.follow("Return to local"))
         mark = json.loads(self.node.cli("sequence", "show", "photos_id_seq", "--json"))["high"]
@@ -324,11 +330,11 @@ class Conversion(Scripts):
             INSERT INTO photos (original) VALUES (NULL), (1); INSERT INTO likes VALUES (1, 2)"""
         self.create_tables(more=more)
         self.convert()
-        recipe = BUFFERED_RENUMBERING
+        recipe = RENUMBERING_SQL
         recipe = recipe.replace("SET photo_id =", "SET thumbnail = photo_key(thumbnail), photo_id =")
         recipe = recipe.replace("SET id =", "SET original = photo_key(original), id =")
 
-        self.shards[1].run(recipe)
+        self.renumber(*self.shards, recipe)
 
         ((copy, original),) = self.shards[1].run("SELECT id, original FROM photos WHERE original IS NOT NULL")
         self.assertEqual(self.shards[1].run("TABLE likes"), [(original, copy)])
@@ -339,12 +345,11 @@ class Conversion(Scripts):
         self.insert()
         self.convert()
         shard = self.shards[1]
-        (self.home / "keys.sql").write_text(BUFFERED_RENUMBERING)
+        self.renumber(*self.shards)
         psql = f"psql -Xq {shlex.quote(shard.address())}"
-        self.shell(f"{psql} -f keys.sql")
         shard.run("CREATE SCHEMA other; CREATE TABLE other.photos AS SELECT 1::bigint AS id")
 
-        self.shell(f"sed 's/ photos/ other.photos/' keys.sql | {psql}")
+        self.shell(f"echo 1 > repeats.txt; sed 's/ photos/ other.photos/' renumber.sql | {psql}")
 
         self.assertEqual(shard.run("TABLE other.photos"), [(1,)])
         self.assertGreater(shard.run("TABLE photos")[0][0], MARGIN)
@@ -358,9 +363,8 @@ class Conversion(Scripts):
         self.shards = [self.start_shard()]
         self.create_tables()
         self.assertIsNone(self.follow(1, 2, 4, 5, only=slice(1, None)))
-        limit = json.loads((self.home / "margins.json").read_text())["margins"][0]["limit"]
         second.run("INSERT INTO likes VALUES (1)")
-        second.run(BUFFERED_RENUMBERING.replace("1000000", str(limit)))
+        self.renumber(first, second)
 
         ((renumbered,),) = second.run("SELECT photo_id FROM likes")
         self.shards += [first, second]

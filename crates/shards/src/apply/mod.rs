@@ -47,6 +47,8 @@ pub enum Progress<'a> {
         action: Action,
     },
     Warning(&'a Finding),
+    /// A problem that the preview could not show.
+    Problem(&'a Finding),
 }
 
 /// Applies the plan, and updates its preview with the actual first ids and the findings.
@@ -107,9 +109,14 @@ pub async fn run(
 
     let applied = Box::pin(convert_all(plan, &conversions, options, &report)).await?;
     // Writers have kept inserting since the preview, and no later run compares these tables.
-    for table in &plan.new_tables {
-        let collision = table.find_collision(plan.shards).await?;
-        plan.preview.problems.extend(collision);
+    for (name, decision) in &applied {
+        let first_id = decision.limits.first_id;
+        for table in plan.new_tables.get(name).into_iter().flatten() {
+            if let Some(problem) = table.find_collision(plan.shards, first_id).await? {
+                report(Progress::Problem(&problem));
+                plan.preview.problems.push(problem);
+            }
+        }
     }
     setup::lift_caps(plan, options).await?;
     bands::finish(plan, options).await?;

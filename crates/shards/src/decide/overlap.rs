@@ -1,6 +1,7 @@
 //! Decides whether the tables of one shared sequence store the same ids, from a sample of each.
 //!
-//! Local sequences start low, so the lowest ids show most collisions. Bounds alone would also report
+//! A new sequence starts low, so it collides at the lowest ids. The sequence of a rebuilt table
+//! continues above the table's rows, so it collides at the highest ids. Bounds alone would also report
 //! interleaved ids, and a row that only one shard has below its band.
 //!
 //! Equal rows under one id are harmless, as in a lookup table. Different rows are a collision.
@@ -13,7 +14,7 @@ use crate::decide::group::{Local, Part};
 use crate::state::keys::Key;
 use crate::state::survey::Survey;
 
-/// The number of ids in a sample.
+/// The number of ids that a sample has from each end of a table.
 pub(crate) const SAMPLED_IDS: usize = 1_000;
 
 /// The state of a key before a run.
@@ -80,11 +81,13 @@ fn postdates_conversion(survey: &Survey, oid: u32) -> bool {
 /// The ids that one table stores.
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Sample {
-    /// Its lowest distinct ids, in ascending order.
-    pub(crate) lowest_ids: Vec<u64>,
-    pub(crate) highest_id: Option<u64>,
+    lowest_ids: BTreeSet<u64>,
+    pub(crate) highest_ids: BTreeSet<u64>,
+    /// The ids between those two ends that a lookup has found.
+    #[serde(skip)]
+    pub(crate) found_ids: BTreeSet<u64>,
     /// Whether its key counts locally.
-    pub(crate) is_local: bool,
+    is_local: bool,
 }
 
 /// The rows that one table of a converted shard stores under some ids.
@@ -108,11 +111,11 @@ pub(crate) struct Cell {
 pub(crate) enum Overlap {
     /// Two tables store this id.
     Repeated(u64),
-    /// The ids beyond the samples overlap from this id on, but may be interleaved.
+    /// The ids above the lowest ones overlap from this id on, but may be interleaved.
     Possible(u64),
 }
 
-/// A sampled id, or the bounds of the ids beyond a sample.
+/// One of a table's lowest ids, or the bounds of its other ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Span {
     first: u64,
@@ -121,13 +124,28 @@ struct Span {
 }
 
 impl Sample {
-    fn ids(&self) -> impl Iterator<Item = Span> + Clone {
+    /// Returns all ids that the table is known to store.
+    pub(crate) fn known_ids(&self) -> BTreeSet<u64> {
+        &(&self.lowest_ids | &self.highest_ids) | &self.found_ids
+    }
+
+    /// Returns those of these ids that lie between the two ends, so that they need a lookup.
+    pub(crate) fn unread_ids(&self, ids: &BTreeSet<u64>) -> Vec<u64> {
+        match self.lowest_ids.last().zip(self.highest_ids.first()) {
+            Some((below, above)) if below < above => {
+                ids.range(below + 1..*above).copied().collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn lowest(&self) -> impl Iterator<Item = Span> + Clone {
         self.lowest_ids.iter().map(|&id| self.span(id, id))
     }
 
     fn rest(&self) -> Option<Span> {
         let first = self.lowest_ids.last()? + 1;
-        let last = self.highest_id.filter(|last| *last >= first)?;
+        let last = *self.highest_ids.last().filter(|last| **last >= first)?;
         Some(self.span(first, last))
     }
 
@@ -143,7 +161,7 @@ impl Sample {
 /// Returns the overlap of a local key with another table, if there is one.
 pub(crate) fn find<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Option<Overlap> {
     let samples = Vec::from_iter(samples);
-    let ids = samples.iter().copied().flat_map(Sample::ids);
+    let ids = samples.iter().copied().flat_map(Sample::lowest);
     if let Some(id) = first_shared_id(ids.clone().collect()) {
         return Some(Overlap::Repeated(id));
     }
@@ -157,7 +175,7 @@ pub(crate) fn repeated_ids<'a>(samples: impl Iterator<Item = &'a Sample>) -> BTr
     let mut repeated = BTreeSet::new();
     let mut local = BTreeSet::new();
     for sample in samples {
-        for &id in &sample.lowest_ids {
+        for id in sample.known_ids() {
             if !seen.insert(id) {
                 repeated.insert(id);
             }
@@ -208,8 +226,9 @@ mod tests {
 
     fn local(lowest_ids: &[u64], highest_id: u64) -> Sample {
         Sample {
-            lowest_ids: lowest_ids.to_vec(),
-            highest_id: Some(highest_id),
+            lowest_ids: lowest_ids.iter().copied().collect(),
+            highest_ids: BTreeSet::from([highest_id]),
+            found_ids: BTreeSet::new(),
             is_local: true,
         }
     }
@@ -253,6 +272,25 @@ mod tests {
         let samples = [converted(&[1, 2], 2), converted(&[1], 1), local(&[2, 3], 3)];
 
         assert_eq!(repeated_ids(samples.iter()), BTreeSet::from([2]));
+    }
+
+    #[test]
+    fn id_at_either_end_or_from_a_lookup_is_listed_as_repeated() {
+        let mut wider = converted(&[1, 2], 9);
+        wider.found_ids.insert(5);
+        let samples = [wider, local(&[2], 5), local(&[9], 20)];
+
+        assert_eq!(repeated_ids(samples.iter()), BTreeSet::from([2, 5, 9]));
+    }
+
+    #[test]
+    fn only_ids_between_the_two_ends_need_a_lookup() {
+        let ids = (0..10).collect();
+
+        assert_eq!(local(&[1, 3], 7).unread_ids(&ids), [4, 5, 6]);
+        for complete in [local(&[1, 3], 3), local(&[1, 3], 4), Sample::default()] {
+            assert_eq!(complete.unread_ids(&ids), [0_u64; 0]);
+        }
     }
 
     fn rows(state: KeyState, hashes: &[(u64, &str)]) -> Rows {

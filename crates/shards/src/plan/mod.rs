@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use highwater_client::Client;
+use highwater_common::sequence::SequenceName;
 use serde::Deserialize;
 
 use crate::decide::Wanted;
@@ -61,7 +62,7 @@ pub struct Plan<'a> {
     pub(super) new_server: Option<link::ServerOptions>,
     pub(super) bands: Bands,
     /// The tables that can get their first collision until the run has converted them.
-    pub(super) new_tables: Vec<Table<'a>>,
+    pub(super) new_tables: BTreeMap<SequenceName, Vec<Table<'a>>>,
     pub preview: Preview,
 }
 

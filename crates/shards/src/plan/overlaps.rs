@@ -7,7 +7,9 @@
 //!
 //! The rules are those of "Repeated ids" in docs/reference/shards.md.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use highwater_common::sequence::SequenceName;
 
 use crate::decide::Wanted;
 use crate::decide::decision::PlannedSequence;
@@ -20,14 +22,16 @@ use crate::state::database::ShardId;
 use crate::state::keys::Key;
 
 const RUNBOOK: &str = "docs/operate/shards.md#keys-that-already-collide";
+/// The highest value of a `bigint`.
+const LAST_ID: u64 = i64::MAX.unsigned_abs();
 
 /// The findings about the stored ids before a run.
 #[derive(Debug, Default)]
 pub(super) struct Overlaps<'a> {
     pub(super) warnings: Vec<Finding>,
     pub(super) problems: Vec<Finding>,
-    /// The tables that have a new key, but no collision yet.
-    pub(super) new_tables: Vec<Table<'a>>,
+    /// The tables that have a new key, but no collision yet, by their shared sequences.
+    pub(super) new_tables: BTreeMap<SequenceName, Vec<Table<'a>>>,
 }
 
 /// The keys of one table, by their shards. Each schema of a shard can have that table.
@@ -55,34 +59,54 @@ impl<'a> Overlaps<'a> {
         wanted: &Wanted,
     ) -> Result<Self, Error> {
         let mut found = Self::default();
-        for table in sequences.iter().flat_map(|it| tables(&it.group, wanted)) {
-            let Some(local) = table.keys().find(|it| it.state != KeyState::Converted) else {
-                continue;
-            };
-            if table.keys().count() == 1 {
-                continue;
-            }
-            let sampled = table.sample(shards).await?;
-            found.warnings.extend(warning(local.key, &sampled));
-            let Some(key) = table.new_key() else {
-                continue;
-            };
-            match collision(key, sampled).await? {
-                Some(problem) => found.problems.push(problem),
-                None => found.new_tables.push(table),
+        for PlannedSequence { group, .. } in sequences {
+            for table in tables(group, wanted) {
+                found.compare(shards, &group.name, table).await?;
             }
         }
         Ok(found)
     }
+
+    async fn compare(
+        &mut self,
+        shards: &[Shard],
+        sequence: &SequenceName,
+        table: Table<'a>,
+    ) -> Result<(), Error> {
+        let Some(local) = table.keys().find(|it| it.state != KeyState::Converted) else {
+            return Ok(());
+        };
+        if table.keys().count() == 1 {
+            return Ok(());
+        }
+        let sampled = table.sample(shards, LAST_ID).await?;
+        self.warnings.extend(warning(local.key, &sampled));
+        let Some(key) = table.new_key() else {
+            return Ok(());
+        };
+        if let Some(problem) = collision(key, sampled).await? {
+            self.problems.push(problem);
+            return Ok(());
+        }
+        let tables = self.new_tables.entry(sequence.clone()).or_default();
+        tables.push(table);
+        Ok(())
+    }
 }
 
 impl<'a> Table<'a> {
-    /// Returns a problem if a new key has a collision now.
-    pub(crate) async fn find_collision(&self, shards: &[Shard]) -> Result<Option<Finding>, Error> {
+    /// Returns a problem if a new key has a collision after its conversion. The ids from `first_id`
+    /// on are left out, because they are unique, and would displace the highest local ids.
+    pub(crate) async fn find_collision(
+        &self,
+        shards: &[Shard],
+        first_id: u64,
+    ) -> Result<Option<Finding>, Error> {
         let Some(key) = self.new_key() else {
             return Ok(None);
         };
-        collision(key, self.sample(shards).await?).await
+        let last_id = first_id.saturating_sub(1);
+        collision(key, self.sample(shards, last_id).await?).await
     }
 
     fn keys(&self) -> impl Iterator<Item = StoredKey<'a>> {
@@ -93,11 +117,15 @@ impl<'a> Table<'a> {
         Some(self.keys().find(|it| it.state == KeyState::New)?.key)
     }
 
-    async fn sample<'b>(&'b self, shards: &'b [Shard]) -> Result<Vec<ShardSamples<'b>>, Error> {
+    async fn sample<'b>(
+        &'b self,
+        shards: &'b [Shard],
+        last_id: u64,
+    ) -> Result<Vec<ShardSamples<'b>>, Error> {
         each(shards, async |shard| {
             let mut samples = Vec::new();
             for stored in self.0.get(&shard.id).into_iter().flatten() {
-                let sample = samples::ids(shard, stored.key, stored.state).await?;
+                let sample = samples::ids(shard, stored.key, stored.state, last_id).await?;
                 samples.push((*stored, sample));
             }
             Ok(ShardSamples { shard, samples })
@@ -143,6 +171,21 @@ fn warning(key: &Key, sampled: &[ShardSamples<'_>]) -> Option<Finding> {
     })
 }
 
+/// Looks up the highest ids of each table in the other tables, which may have continued far above them.
+async fn look_up_highest_ids(sampled: &mut [ShardSamples<'_>]) -> Result<(), Error> {
+    let highest_ids = all_samples(sampled).flat_map(|it| &it.highest_ids);
+    let highest_ids: BTreeSet<_> = highest_ids.copied().collect();
+    each(sampled, async |ShardSamples { shard, samples }| {
+        for (stored, sample) in samples {
+            let ids = sample.unread_ids(&highest_ids);
+            sample.found_ids = samples::stored(shard, stored.key, &ids).await?;
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(())
+}
+
 /// Compares the rows of the repeated ids, and returns a problem if they differ.
 async fn collision(
     key: &Key,
@@ -152,12 +195,12 @@ async fn collision(
     for ShardSamples { samples, .. } in &mut sampled {
         samples.retain(|(stored, _)| stored.state != KeyState::Unconverted);
     }
+    look_up_highest_ids(&mut sampled).await?;
     let repeated = overlap::repeated_ids(all_samples(&sampled));
     let rows = each(sampled, async |ShardSamples { shard, samples }| {
         let mut rows = Vec::new();
         for (StoredKey { key, state }, sample) in samples {
-            let mut ids = sample.lowest_ids;
-            ids.retain(|id| repeated.contains(id));
+            let ids = Vec::from_iter(&sample.known_ids() & &repeated);
             let hashes = samples::hashes(shard, key, &ids).await?;
             rows.push(Rows { state, hashes });
         }

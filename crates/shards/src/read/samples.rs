@@ -1,6 +1,6 @@
-//! Reads the lowest ids of a table, and hashes of their rows.
+//! Reads the ids at both ends of a table, and hashes of their rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::decide::overlap::{Cell, KeyState, SAMPLED_IDS, Sample};
 use crate::error::Error;
@@ -12,17 +12,55 @@ use crate::state::keys::Key;
 const OUTPUT_SETTINGS: &str = "SET LOCAL bytea_output = hex; SET LOCAL extra_float_digits = 1;
     SET LOCAL IntervalStyle = postgres; SET LOCAL lc_monetary = 'C'";
 
-pub(crate) async fn ids(shard: &Shard, key: &Key, state: KeyState) -> Result<Sample, Error> {
+/// A rebuilt table has no statistics yet, so the planner could read all of it despite an index.
+const INDEX_SETTINGS: &str = "SET LOCAL enable_seqscan = off; SET LOCAL enable_sort = off";
+
+/// Returns the lowest and the highest ids of a table, up to `last_id`.
+pub(crate) async fn ids(
+    shard: &Shard,
+    key: &Key,
+    state: KeyState,
+    last_id: u64,
+) -> Result<Sample, Error> {
     let is_local = state != KeyState::Converted;
     let column = identifier(&key.column);
-    let ids = format!("{} WHERE {column} BETWEEN 0 AND {}", key.relation, i64::MAX);
+    let end = |order| {
+        format!(
+            "ARRAY(SELECT id::bigint FROM (SELECT {column} FROM {} WHERE {column} BETWEEN 0 AND {last_id}
+                ORDER BY 1 {order} LIMIT {SAMPLED_IDS}) AS sample (id))",
+            key.relation
+        )
+    };
     let query = format!(
-        "SELECT json_build_object('is_local', {is_local},
-            'lowest_ids', ARRAY(SELECT DISTINCT id::bigint FROM (
-                SELECT {column} FROM {ids} ORDER BY 1 LIMIT {SAMPLED_IDS}) AS lowest (id) ORDER BY 1),
-            'highest_id', (SELECT max({column})::bigint FROM {ids}))"
+        "{INDEX_SETTINGS};
+         SELECT json_build_object('is_local', {is_local}, 'lowest_ids', {}, 'highest_ids', {})",
+        end("ASC"),
+        end("DESC")
     );
     Ok(shard.read(&query).await?.pop().unwrap_or_default())
+}
+
+/// Returns those of these ascending ids that a table stores.
+pub(crate) async fn stored(shard: &Shard, key: &Key, ids: &[u64]) -> Result<BTreeSet<u64>, Error> {
+    let Some((first, last)) = ids.first().zip(ids.last()) else {
+        return Ok(BTreeSet::new());
+    };
+    let column = format!("stored.{}", identifier(&key.column));
+    let select = format!(
+        "{INDEX_SETTINGS}; SELECT {column}::bigint FROM {} AS stored WHERE {column}",
+        key.relation
+    );
+    // Each schema adds ids, so looking up all ids in each schema would cost the square of the number
+    // of schemas. If a table has fewer rows from the first id to the last, reading those is cheaper.
+    let limit = ids.len() + 1;
+    let query = format!("{select} BETWEEN {first} AND {last} ORDER BY {column} LIMIT {limit}");
+    let mut stored: Vec<u64> = shard.read(&query).await?;
+    if stored.len() == limit {
+        let query = format!("{select} = ANY ({}::bigint[])", sql::array(ids));
+        stored = shard.read(&query).await?;
+    }
+    stored.retain(|id| ids.binary_search(id).is_ok());
+    Ok(BTreeSet::from_iter(stored))
 }
 
 /// Returns a hash of each compared column that a table stores under each of these ids.
@@ -43,7 +81,7 @@ pub(crate) async fn hashes(
     let sums = Vec::from_iter(names.iter().map(sum)).join(", ");
     let column = identifier(&key.column);
     let query = format!(
-        "{OUTPUT_SETTINGS};
+        "{INDEX_SETTINGS}; {OUTPUT_SETTINGS};
          SELECT json_build_array({column}::bigint, ARRAY[{sums}]::text[])
          FROM {} WHERE {column} = ANY ({}::bigint[]) GROUP BY {column}",
         key.relation,

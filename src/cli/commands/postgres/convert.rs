@@ -305,13 +305,14 @@ async fn apply(
             state.replace(unfinished(name, action));
         }
         Progress::Warning(warning) => findings::print("warning", slice::from_ref(warning), output),
+        Progress::Problem(problem) => findings::note("problem", slice::from_ref(problem), output),
     };
     // The next run cannot find these problems once this run has raised marks or converted keys, so
     // they must be in the log even if this run is killed or fails.
-    findings::print("problem", &plan.preview.problems, output);
+    findings::note("problem", &plan.preview.problems, output);
     let result = apply::run(plan, client, options, report).await;
     if result.is_err() {
-        findings::note("problem", &plan.preview.problems, output);
+        findings::print("problem", &plan.preview.problems, output);
         show(&state.borrow());
     }
     Ok(result?)

@@ -13,7 +13,7 @@ pub(super) fn print(kind: &str, findings: &[Finding], output: &Output) {
     }
 }
 
-/// Prints findings in every format, for a run that has no result.
+/// Prints findings in every format, for a run that may end without a result.
 pub(super) fn note(kind: &str, findings: &[Finding], output: &Output) {
     for text in describe(kind, findings) {
         output.note(text);
