@@ -1,5 +1,6 @@
 # promtool test rules alerts.test.yml: checks thresholds and durations with synthetic series.
-# tests/system/observability/monitoring.rs checks the same rules against real nodes.
+# tests/system/observability/monitoring.rs checks the same rules against real nodes, and
+# tests/system/observability/exhaustion checks the exhaustion alerts for each use of a counter.
 rule_files: [alerts.yml]
 evaluation_interval: 30s
 tests:
@@ -19,6 +20,7 @@ tests:
       - {series: 'highwater_disk_floor_bytes{job="ids", instance="a"}', values: '67108864x300'}
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="photos"}', values: '0.5x300'}
       - {series: 'highwater_sequence_ids_per_second{job="ids", instance="a", sequence="photos"}', values: '500x300'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="photos"}', values: '50000000000x300'}
       - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="photos"}', values: '100000000x300'}
       - {series: 'highwater_refusals_total{job="ids", instance="a", code="no_leader"}', values: '0x300'}
       - {series: 'highwater_grants_total{job="ids", instance="a"}', values: '0+3000x300'}
@@ -146,7 +148,10 @@ tests:
     input_series:
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="full"}', values: '0.96x110'}
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="b", sequence="full"}', values: '0.96x110'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="soon"}', values: '864000x110'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="soon"}', values: '4320000x110'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="soon"}', values: '432000x110'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="b", sequence="soon"}', values: '4320000x110'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="b", sequence="soon"}', values: '432000x110'}
       - {series: 'highwater_sequence_ids_per_second{job="ids", instance="a", sequence="fast"}', values: '10x100 5000x10'}
     promql_expr_test:
       - {expr: 'count by (alertname, sequence) (ALERTS{alertstate="firing", alertname!~"HighwaterMetricsAbsent|HighwaterNoLeader"})', eval_time: 8h45m, exp_samples: [
@@ -282,19 +287,19 @@ tests:
     input_series:
       - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="begun.bands"}', values: '4x15'}
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="begun.bands"}', values: '0.33x15'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="begun.bands"}', values: '600x15'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="begun.bands"}', values: '300x15'}
       - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="late.bands"}', values: '1x15'}
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="late.bands"}', values: '0.99x15'}
       - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="spent.bands"}', values: '0x15'}
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="spent.bands"}', values: '1x15'}
       - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="fast.bands"}', values: '30000x15'}
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="fast.bands"}', values: '0.1x15'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="fast.bands"}', values: '600x15'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="fast.bands"}', values: '300x15'}
       - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="full.bands"}', values: '4x15'}
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="full.bands"}', values: '0.9999x15'}
       - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="small"}', values: '4x15'}
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="small"}', values: '0.33x15'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="small"}', values: '600x15'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="small"}', values: '300x15'}
     promql_expr_test:
       # Each has both the warning and the critical alert.
       - {expr: 'count by (sequence) (ALERTS{alertstate="firing", sequence!=""})', eval_time: 12m, exp_samples: [
@@ -320,61 +325,6 @@ tests:
           {labels: '{sequence="repeats"}', value: 1},
           {labels: '{sequence="counter"}', value: 1}]}
 
-  # The cases of HighwaterSequenceNearEnd and HighwaterSequenceEnds, harmless ones first. An estimate
-  # of 21600 is 6 hours, and 1728000 is 20 days.
-  - name: a counter with years left does not alert
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '90000000x40'}
-    promql_expr_test:
-      - {expr: &ever_exhaustion 'count by (severity) (last_over_time(ALERTS{alertname=~"HighwaterSequence(NearEnd|Ends)", alertstate="firing"}[2h]))', eval_time: 40m, exp_samples: []}
-
-  - name: workers of an idle counter that restart together do not alert
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x15 40000x9 stale'}
-    promql_expr_test:
-      - {expr: *ever_exhaustion, eval_time: 50m, exp_samples: []}
-
-  - name: workers of a slow counter that restart together do not alert
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '9000000x14 40000x9 9000000x25'}
-    promql_expr_test:
-      - {expr: *ever_exhaustion, eval_time: 50m, exp_samples: []}
-
-  - name: workers that restart over several minutes do not warn
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x15 500000x9 stale'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="b", sequence="p"}', values: '_x18 500000x12 stale'}
-    promql_expr_test:
-      - {expr: *ever_exhaustion, eval_time: 50m, exp_samples: []}
-
-  - name: two deployments 30 minutes apart do not alert
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x5 40000x9 stale _x19 40000x9 stale'}
-    promql_expr_test:
-      - {expr: *ever_exhaustion, eval_time: 70m, exp_samples: []}
-
-  - name: a restart of workers does not turn a warning into a page
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '1728000x29 40000x9 1728000x20'}
-    promql_expr_test:
-      - {expr: *ever_exhaustion, eval_time: 60m, exp_samples: [&warning {labels: '{severity="warning"}', value: 1}]}
-
-  - name: an outage after a restart of workers does not confirm the estimate
-    interval: 1m
-    input_series:
-      - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x19 stale _x19 1x20'}
-      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x19 stale _x19 1x20'}
-      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x19 stale _x19 1x20'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x15 40000x4 stale'}
-    promql_expr_test:
-      - {expr: *ever_exhaustion, eval_time: 60m, exp_samples: []}
-
   - name: a used ratio warns after 10 minutes and pages after 1 minute
     interval: 1m
     input_series:
@@ -383,41 +333,9 @@ tests:
       - {expr: &exhaustion 'count by (severity) (ALERTS{alertname=~"HighwaterSequence(NearEnd|Ends)", alertstate="firing"})', eval_time: 30s, exp_samples: []}
       - {expr: *exhaustion, eval_time: 1m, exp_samples: [&critical {labels: '{severity="critical"}', value: 1}]}
       - {expr: *exhaustion, eval_time: 9m, exp_samples: [*critical]}
-      - {expr: *exhaustion, eval_time: 10m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 10m, exp_samples: [&warning {labels: '{severity="warning"}', value: 1}, *critical]}
 
-  - name: a counter with 20 days left warns after 21 minutes
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '1728000x30'}
-    promql_expr_test:
-      - {expr: *exhaustion, eval_time: 20m, exp_samples: []}
-      - {expr: *exhaustion, eval_time: 21m, exp_samples: [*warning]}
-
-  - name: a counter with 6 hours left pages after 12 minutes
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600-60x30'}
-    promql_expr_test:
-      - {expr: *exhaustion, eval_time: 11m, exp_samples: []}
-      - {expr: *exhaustion, eval_time: 12m, exp_samples: [*critical]}
-      - {expr: *exhaustion, eval_time: 21m, exp_samples: [*warning, *critical]}
-
-  - name: a counter whose rate is falling still pages
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600+60x30'}
-    promql_expr_test:
-      - {expr: *exhaustion, eval_time: 12m, exp_samples: [*critical]}
-
-  - name: a counter with less than 30 minutes left pages after 1 minute
-    interval: 1m
-    input_series:
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '_x5 1700-60x20'}
-    promql_expr_test:
-      - {expr: *exhaustion, eval_time: 5m, exp_samples: []}
-      - {expr: *exhaustion, eval_time: 6m, exp_samples: [*critical]}
-
-  - name: the end date of a time-based sequence needs no confirmation
+  - name: the end date of a time-based sequence needs no history
     interval: 1m
     input_series:
       - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600-60x20'}
@@ -426,20 +344,26 @@ tests:
       - {expr: *exhaustion, eval_time: 1m, exp_samples: [*critical]}
       - {expr: *exhaustion, eval_time: 10m, exp_samples: [*warning, *critical]}
 
-  - name: a rolling restart resolves neither alert
+  - name: a restart of a single node resolves no alert of a time-based sequence
     interval: 1m
     input_series:
-      - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x60'}
-      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x60'}
-      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x60'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600x29 stale _x5 21600x24'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="b", sequence="p"}', values: '21600x30 stale _x5 21600x23'}
+      - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x19 stale 1x20'}
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x19 stale 1x20'}
+      - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x19 stale 1x20'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600x19 stale 21600x20'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="p"}', values: '0x19 stale 0x20'}
     promql_expr_test:
-      - {expr: *exhaustion, eval_time: 30m, exp_samples: [*warning, *critical]}
-      - {expr: *exhaustion, eval_time: 33m, exp_samples: [*warning, *critical]}
-      - {expr: *exhaustion, eval_time: 35m30s, exp_samples: [*warning, *critical]}
-      - {expr: *exhaustion, eval_time: 37m, exp_samples: [*warning, *critical]}
-      - {expr: *exhaustion, eval_time: 44m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 20m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 22m, exp_samples: [*warning, *critical]}
+
+  - name: a restart of a single node does not end the exemption of a plan
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="p.bands"}', values: '4x19 stale'}
+      - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="p.bands"}', values: '0.33x19 stale'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p.bands"}', values: '300x19 stale'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 22m, exp_samples: []}
 
   - name: a restart of a single node does not resolve the warning of a used ratio
     interval: 1m
@@ -452,38 +376,51 @@ tests:
       - {expr: *exhaustion, eval_time: 20m, exp_samples: [*warning]}
       - {expr: *exhaustion, eval_time: 22m, exp_samples: [*warning]}
 
-  - name: an outage and the first minutes after it resolve neither alert
+  - name: an outage ends the warning after 7 minutes, but not the page
     interval: 1m
     input_series:
       - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x29 stale _x19 1x20'}
       - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x29 stale _x19 1x20'}
       - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x29 stale _x19 1x20'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600x29 stale _x24 21600x15'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="p"}', values: '3600x29 stale _x19 3600x20'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '3600x29 stale _x24 3600x15'}
     promql_expr_test:
-      - {expr: *exhaustion, eval_time: 45m, exp_samples: [*warning, *critical]}
-      - {expr: *exhaustion, eval_time: 54m, exp_samples: [*warning, *critical]}
-      - {expr: *exhaustion, eval_time: 56m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 36m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 45m, exp_samples: [*critical]}
+      - {expr: *exhaustion, eval_time: 54m, exp_samples: [*critical]}
+      - {expr: *exhaustion, eval_time: 61m, exp_samples: [*warning, *critical]}
 
-  - name: widening a sequence resolves both alerts immediately
+  - name: widening a sequence resolves both alerts immediately, although a node is down
     interval: 1m
     input_series:
       - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x40'}
       - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
       - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x40'}
       - {series: 'highwater_sequence_used_ratio{job="ids", instance="a", sequence="p"}', values: '0.96x29 0.01x10'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600x29 90000000x10'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="b", sequence="p"}', values: '21600x27 stale'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="p"}', values: '3600x29 90000000x10'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '3600x29 90000000x10'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="b", sequence="p"}', values: '3600x27 stale'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="b", sequence="p"}', values: '3600x27 stale'}
     promql_expr_test:
       - {expr: *exhaustion, eval_time: 29m, exp_samples: [*warning, *critical]}
       - {expr: *exhaustion, eval_time: 30m, exp_samples: []}
 
-  - name: both alerts end 7 minutes after a counter has become idle
+  - name: an estimate of 0 seconds does not outlast a widening
+    interval: 1m
+    input_series:
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="p"}', values: '5x4 1000000000x20'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '0x4 100000000x20'}
+    promql_expr_test:
+      - {expr: *exhaustion, eval_time: 20m, exp_samples: []}
+
+  - name: both alerts end 7 minutes after a counter has been retired
     interval: 1m
     input_series:
       - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x40'}
       - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
       - {series: 'highwater_ready{job="ids", instance="a"}', values: '1x40'}
-      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '21600x29 stale'}
+      - {series: 'highwater_sequence_remaining{job="ids", instance="a", sequence="p"}', values: '3600x29 stale'}
+      - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '3600x29 stale'}
     promql_expr_test:
       - {expr: *exhaustion, eval_time: 36m, exp_samples: [*warning, *critical]}
       - {expr: *exhaustion, eval_time: 37m, exp_samples: []}

@@ -143,40 +143,44 @@ groups:
           min by (job, sequence) (
             highwater_sequence_remaining{sequence=~".+[.]bands"} < 10000 * (1 - highwater_sequence_used_ratio)
           )
-      - record: job_sequence:highwater_sequence_exhausted_in_seconds:min
-        expr: min by (job, sequence) (highwater_sequence_exhausted_in_seconds)
-      # The estimate that starts an alert. Workers that start together lease a range each, which lowers
-      # a counter's estimate for up to 10 minutes. This is therefore the higher of the estimates now and
-      # 11 minutes ago, and needs both. An estimate below 30 minutes leaves no time to wait, and the
-      # estimate of a time-based sequence is exact.
-      - record: job_sequence:highwater_sequence_exhausted_in_seconds:confirmed
+      # The time left of a time-based sequence, which is exact.
+      - record: job_sequence:highwater_sequence_exhausted_in_seconds:exact
+        expr: min by (job, sequence) (highwater_sequence_exhausted_in_seconds and highwater_sequence_ahead_seconds)
+      # The ids that a sequence has left. A node that is not ready may have missed a widening, so it
+      # counts only if no node is ready.
+      - record: job_sequence:highwater_sequence_remaining:min
         expr: |
-          job_sequence:highwater_sequence_exhausted_in_seconds:min < 30 * 60
-          or (job_sequence:highwater_sequence_exhausted_in_seconds:min and on (job, sequence) highwater_sequence_ahead_seconds)
-          or job_sequence:highwater_sequence_exhausted_in_seconds:min >= job_sequence:highwater_sequence_exhausted_in_seconds:min offset 11m
-          or job_sequence:highwater_sequence_exhausted_in_seconds:min offset 11m > job_sequence:highwater_sequence_exhausted_in_seconds:min
-      # The estimate that keeps an alert firing. It keeps its value during an outage. A node has no
-      # estimate for 5 minutes after it starts, so the alerts read the last value within 7 minutes.
-      - record: job_sequence:highwater_sequence_exhausted_in_seconds:kept
+          min by (job, sequence) (highwater_sequence_remaining unless on (job, instance) highwater_ready == 0)
+          or min by (job, sequence) (highwater_sequence_remaining)
+      # A counter's demand: the rate behind a node's estimate, which omits first grants and advances.
+      # An estimate of 0 would give an infinite rate.
+      #
+      # Every node measures the whole cluster's demand. A follower that returns from a partition reports
+      # all the grants that it missed as recent ones, so this is the median, and idle nodes count too.
+      - record: job_sequence:highwater_sequence_ids_per_second:demand
         expr: |
-          (
-            last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:kept[7m])
-            and on (job) last_over_time(job:highwater:known[1d])
-            unless on (job) job:highwater:serving
+          quantile by (job, sequence) (
+            0.5,
+            (highwater_sequence_remaining / (highwater_sequence_exhausted_in_seconds > 0) or highwater_sequence_ids_per_second == 0)
+            unless highwater_sequence_ahead_seconds
+            unless on (job, instance) highwater_ready == 0
           )
-          or job_sequence:highwater_sequence_exhausted_in_seconds:min
+          unless job_sequence:highwater_sequence_remaining:plans
+      # The next two alerts compare a counter's mean demand with the ids that it has left now. The mean
+      # is a sum divided by the number of steps, because avg_over_time would skip the steps without a
+      # demand. Reading the last value within 7 minutes bridges a restart.
       - alert: HighwaterSequenceNearEnd
+        # Each step is a mean too, because one reading in 5 minutes could halve or double a short job.
         expr: |
           (
             job_sequence:highwater_sequence_used_ratio:max >= 0.8
-            or job_sequence:highwater_sequence_exhausted_in_seconds:confirmed < 30 * 86400
             or (
               max by (job, sequence) (ALERTS{alertname="HighwaterSequenceNearEnd", alertstate="firing"})
-              and (
-                last_over_time(job_sequence:highwater_sequence_used_ratio:max[7m]) >= 0.8
-                or last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:kept[7m]) < 30 * 86400
-              )
+              and last_over_time(job_sequence:highwater_sequence_used_ratio:max[7m]) >= 0.8
             )
+            or last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:exact[7m]) < 30 * 86400
+            or last_over_time(job_sequence:highwater_sequence_remaining:min[7m])
+              < 30 * 86400 * sum_over_time(avg_over_time(job_sequence:highwater_sequence_ids_per_second:demand[5m])[1d:5m]) / 288
           ) unless job_sequence:highwater_sequence_remaining:plans
         for: 10m
         labels: {severity: warning}
@@ -187,11 +191,9 @@ groups:
         expr: |
           (
             job_sequence:highwater_sequence_used_ratio:max >= 0.95
-            or job_sequence:highwater_sequence_exhausted_in_seconds:confirmed < 86400
-            or (
-              max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})
-              and last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:kept[7m]) < 86400
-            )
+            or last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:exact[7m]) < 86400
+            or last_over_time(job_sequence:highwater_sequence_remaining:min[7m])
+              < 86400 * sum_over_time(job_sequence:highwater_sequence_ids_per_second:demand[2h:1m]) / 120
           ) unless job_sequence:highwater_sequence_remaining:plans
           or (
             max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})

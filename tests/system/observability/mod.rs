@@ -1,4 +1,5 @@
 //! Prometheus and the status page.
 
+mod exhaustion;
 mod monitoring;
 mod status_page;
