@@ -175,12 +175,10 @@ fn first_with_match<'a>(
     sequences.iter().take(others).chain(exact_match).take(count)
 }
 
-/// Returns a member's grants per second. A node of release 0.10 reports only whole numbers.
+/// Returns a member's grants per second, or `None` if its status is unknown.
 fn grant_rate(status: &ClusterBody, member: &MemberBody) -> Option<f64> {
-    match status.rates.iter().find(|rates| rates.node == member.id) {
-        Some(rates) => Some(rates.exact_grants_per_second),
-        None => u32::try_from(member.grants_per_second?).ok().map(f64::from),
-    }
+    let rates = status.rates.iter().find(|rates| rates.node == member.id)?;
+    Some(rates.exact_grants_per_second)
 }
 
 pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError> {

@@ -15,11 +15,22 @@ fn member(id: u64, role: MemberRole) -> MemberBody {
         reachable: Some(true),
         lag: Some(0),
         sync_ms: Some(0.5 * id as f64),
-        grants_per_second: Some(1_100),
         disk: Some(MemberDisk::Fit),
         version: Some("0.1.0".to_owned()),
         ..MemberBody::unknown(id, role)
     }
+}
+
+/// Returns the rates of nodes 1 to 3.
+fn rates(grants_per_second: [f64; 3]) -> Vec<MemberRatesBody> {
+    let bodies = (1..)
+        .zip(grants_per_second)
+        .map(|(node, rate)| MemberRatesBody {
+            node,
+            exact_grants_per_second: rate,
+            lease_errors_per_second: 0.0,
+        });
+    bodies.collect()
 }
 
 fn sequence(name: &str, used_ratio: f64) -> SequenceBody {
@@ -56,6 +67,7 @@ fn sample() -> Sample {
                 member(2, MemberRole::Leader),
                 member(3, MemberRole::Follower),
             ],
+            rates: rates([1_100.0; 3]),
             tolerates_loss_of: Some(1),
             feature_level: 1,
             ..ClusterBody::default()
@@ -295,7 +307,8 @@ fn numbers_are_never_cut_at_any_width() {
     sample.status.members[0].id = 4_000_000_001;
     sample.status.members[0].lag = Some(987_654_321);
     sample.status.members[0].p99_ms = Some(54_321.5);
-    sample.status.members[1].grants_per_second = Some(1_234_567_890);
+    sample.status.rates[0].node = 4_000_000_001;
+    sample.status.rates[1].exact_grants_per_second = 1_234_567_890.0;
     sample.sequences[0] = SequenceBody {
         high: Some(Number::from(9_223_372_036_854_775_811)),
         remaining: Number::from(9_223_372_036_854_775_804),
@@ -395,11 +408,9 @@ fn slow_disk_is_flagged() {
 #[test]
 fn charts_have_one_column_per_sample() {
     let mut dashboard = Dashboard::default();
-    for rate in std::iter::repeat_n(0, LOADS_MAX).chain([100, 400]) {
+    for rate in std::iter::repeat_n(0.0, LOADS_MAX).chain([100.0, 400.0]) {
         let mut sample = sample();
-        for member in &mut sample.status.members {
-            member.grants_per_second = Some(rate);
-        }
+        sample.status.rates = rates([rate; 3]);
         dashboard.add(sample);
     }
 
@@ -413,12 +424,7 @@ fn charts_have_one_column_per_sample() {
 #[test]
 fn adds_rates_below_one_per_second() {
     let mut sample = sample();
-    let rates = [(1, 0.8), (2, 0.8), (3, 0.6)].map(|(node, rate)| MemberRatesBody {
-        node,
-        exact_grants_per_second: rate,
-        lease_errors_per_second: 0.0,
-    });
-    sample.status.rates = rates.into();
+    sample.status.rates = rates([0.8, 0.8, 0.6]);
     let mut dashboard = Dashboard::default();
     dashboard.add(sample);
 
