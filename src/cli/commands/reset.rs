@@ -24,9 +24,10 @@ The node keeps its configuration. It joins the nodes in its cluster file or
 
 On a terminal, the command asks for confirmation.
 
-Exit codes: 0 reset, 10 reset, but the old data is too corrupt for a backup,
-2 you declined, 1 DIR is in use or not writable, or standard output failed.
-After exit code 1, fix the cause and repeat the command.";
+Exit codes: 0 reset, 10 reset, but the old data is corrupt or unreadable,
+2 you declined, 1 DIR is in use or not writable, or the backup could not be
+written to TMPDIR or to standard output. After exit code 1, fix the cause and
+repeat the command.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -82,10 +83,10 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
 fn write_backup(copy: &Path, output: &Output) -> Result<(), CliError> {
     let written = backup::write_stdout(backup::Source::Directory(copy), output);
     written.map_err(|error| match error {
-        // The data is readable, so a restore must not continue without it.
-        CliError::Output { .. } => error,
-        _ => CliError::ResetWithoutBackup {
+        CliError::Inspect(ref cause) if cause.is_fault_of_data() => CliError::ResetWithoutBackup {
             source: Box::new(error),
         },
+        // The data may be intact, so a restore must not continue without it.
+        _ => error,
     })
 }

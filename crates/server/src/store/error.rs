@@ -313,12 +313,12 @@ impl StoreError {
 impl StoreError {
     /// Classifies a sled error as an OS error or as corruption.
     pub(super) fn sled(path: &Path, error: &sled::Error) -> Self {
-        // An OS error does not imply corrupt data. Corruption that sled detects has no OS error
-        // code.
         if let sled::Error::Io(source) = error
-            && let Some(number) = source.raw_os_error()
+            && is_os_error(source)
         {
-            return Self::io("open", path)(io::Error::from_raw_os_error(number));
+            let number = source.raw_os_error();
+            let cause = number.map_or_else(|| source.kind().into(), io::Error::from_raw_os_error);
+            return Self::io("open", path)(cause);
         }
         Self::DatabaseCorrupt {
             path: path.to_path_buf(),
@@ -327,14 +327,16 @@ impl StoreError {
     }
 
     /// Returns a function that classifies a failed database write. sled reads a page before
-    /// modifying it, so a write can detect corruption. Such an error has no OS error code.
+    /// modifying it, so a write can detect corruption.
     pub(super) fn database_write(path: &Path) -> impl FnOnce(io::Error) -> Self {
-        move |error| match error.raw_os_error() {
-            Some(_) => Self::io("write", path)(error),
-            None => Self::DatabaseCorrupt {
+        move |error| {
+            if is_os_error(&error) {
+                return Self::io("write", path)(error);
+            }
+            Self::DatabaseCorrupt {
                 path: path.to_path_buf(),
                 reason: error.to_string(),
-            },
+            }
         }
     }
 
@@ -359,6 +361,16 @@ impl StoreError {
         }
         self
     }
+}
+
+/// Returns whether an I/O error from sled is the operating system's, which does not imply corrupt
+/// data. The error's code cannot show that, because sled's copies of an error keep only its kind.
+fn is_os_error(error: &io::Error) -> bool {
+    // The standard library gives these kinds to no OS error.
+    !matches!(
+        error.kind(),
+        io::ErrorKind::Other | io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData
+    )
 }
 
 /// Formats the error and its causes on one line.

@@ -17,8 +17,7 @@ use tokio::sync::oneshot;
 
 use super::Backup;
 use super::raise::{RaiseError, RaisePolicy};
-use super::salvage::salvage;
-use super::set_aside::check_set_aside_marks;
+use super::set_aside::{check_set_aside_marks, read_set_aside};
 use crate::formats::{LogIdFormat, VoteFormat};
 use crate::store::db::{Database, MetaKey, WriteBatch};
 use crate::store::disk::bootstrap_state::BootstrapState;
@@ -82,7 +81,7 @@ pub enum RestoreError {
         /// The command that backs up that data.
         command: String,
     },
-    /// The marks that were set aside cannot be read for lack of a temporary directory.
+    /// The marks that were set aside cannot be read, although they may be intact.
     #[error("cannot check the marks that reset has set aside")]
     Unchecked(#[source] InspectError),
     /// The marks cannot be raised as instructed.
@@ -120,7 +119,7 @@ pub fn restore(
     clear_if_empty(path)?;
     // Restoring one backup twice would grant the same ids twice (uniqueness, I1).
     if let Some(path) = latest_started_copy(path)
-        && let Ok(found) = salvage(&path)
+        && let Some(found) = read_set_aside(&path)?
         && backup_epoch < found.table.header().epoch
     {
         return Err(RestoreError::Outdated { path });

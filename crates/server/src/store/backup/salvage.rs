@@ -13,10 +13,8 @@ use std::time::SystemTime;
 use tokio::sync::oneshot;
 
 use super::Backup;
-use crate::store::disk::names::DATABASE_NAME;
 use crate::store::disk::{directory, identity};
-use crate::store::error::StoreError;
-use crate::store::inspect::{InspectError, with_private_database};
+use crate::store::inspect::{InspectError, copy_database};
 use crate::store::io_hook::IoHook;
 use crate::store::recovery::{self, Paths, StorePresence, apply_log};
 use crate::store::snapshot::format::State;
@@ -30,26 +28,25 @@ use crate::types::ClusterId;
 /// startup check fails.
 pub fn salvage(path: &Path) -> Result<Backup, InspectError> {
     let taken_ms = last_write_ms(&Paths::of(path));
-    let (_copy, paths) = with_private_database(path)?;
-    let original = path.join(DATABASE_NAME);
-    let to_original = |error: StoreError| error.with_original_path(&paths.database, &original);
+    let copy = copy_database(path)?;
+    let attribute = |error| copy.attribute(error);
     let Some((identity, store)) = identity::read(path)? else {
         return Err(no_store_error(path));
     };
-    if recovery::detect_store(&paths, store).map_err(to_original)? == StorePresence::Absent {
+    if recovery::detect_store(&copy.paths, store).map_err(attribute)? == StorePresence::Absent {
         return Err(no_store_error(path));
     }
     let owner = recovery::owner(&identity, path)?;
     let (closed, _) = oneshot::channel();
     let checked = recovery::check(
-        &paths,
+        &copy.paths,
         owner,
         FeatureLevel::LATEST,
         IoHook::default(),
         closed,
         |_| {},
     );
-    let state = checked.and_then(apply_log).map_err(to_original)?;
+    let state = checked.and_then(apply_log).map_err(attribute)?;
     // A node that started in the meantime may have changed the files while they were read.
     directory::check_unused(path)?;
     Ok(to_backup(owner.cluster, taken_ms, state))

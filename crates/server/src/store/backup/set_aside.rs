@@ -4,10 +4,10 @@ use std::path::Path;
 
 use highwater_common::shell::quote;
 
+use super::Backup;
 use super::restore::RestoreError;
 use super::salvage::salvage;
 use crate::store::disk::reset::copies_of_cluster;
-use crate::store::inspect::InspectError;
 use crate::table::Table;
 use crate::types::ClusterId;
 
@@ -21,15 +21,8 @@ pub fn check_set_aside_marks(
 ) -> Result<(), RestoreError> {
     // After a rollback, the latest copy need not have the highest marks.
     for copy in copies_of_cluster(path, cluster) {
-        let found = match salvage(&copy) {
-            Ok(found) => found,
-            // The data may be intact, and the operator can provide a temporary directory.
-            Err(error @ InspectError::Copy { .. }) => return Err(RestoreError::Unchecked(error)),
-            // A corrupt directory is a common reason for a restore, so it must not prevent one.
-            Err(error) => {
-                tracing::debug!(copy = %copy.display(), %error, "skipped unreadable data");
-                continue;
-            }
+        let Some(found) = read_set_aside(&copy)? else {
+            continue;
         };
         if let Some((name, mark)) = raised.first_uncovered_mark(&found.table, unix_ms) {
             return Err(RestoreError::BelowSetAsideMark {
@@ -40,6 +33,19 @@ pub fn check_set_aside_marks(
         }
     }
     Ok(())
+}
+
+/// Reads data that was set aside. Returns `None` if it is corrupt or unreadable.
+pub(super) fn read_set_aside(copy: &Path) -> Result<Option<Backup>, RestoreError> {
+    match salvage(copy) {
+        Ok(found) => Ok(Some(found)),
+        // A corrupt directory is a common reason for a restore, so it must not prevent one.
+        Err(error) if error.is_fault_of_data() => {
+            tracing::debug!(copy = %copy.display(), %error, "skipped unreadable data");
+            Ok(None)
+        }
+        Err(error) => Err(RestoreError::Unchecked(error)),
+    }
 }
 
 /// Returns a command that backs up a copy. It writes to standard output, so that it also works over

@@ -5,25 +5,27 @@
 //! running the real startup check on that copy. An unreadable part is reported as such and does not
 //! hide the other parts.
 
+mod copy;
 pub(super) mod report;
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use highwater_common::sync::IgnorePoison as _;
 use openraft::entry::RaftEntry;
-use tempfile::TempDir;
 use tokio::sync::oneshot;
 
+use self::copy::DatabaseCopy;
 use self::report::{
     Inspection, LogView, MarkView, SnapshotView, UnreadablePart, Verdict, entry, file_name,
     identity_view, marks, superblock_view, table_view, vote_view,
 };
 use super::db::{Database, MetaKey};
-use super::disk::names::{DATABASE_NAME, IDENTITY_NAME};
-use super::disk::{directory, identity, permissions};
+use super::disk::names::IDENTITY_NAME;
+use super::disk::{directory, identity};
 use super::error::{StoreError, error_chain};
 use super::io_hook::IoHook;
 use super::log::superblock::{self, SuperblockContents};
@@ -47,7 +49,7 @@ pub enum InspectError {
     /// The directory is in use, or cannot be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The database cannot be copied.
+    /// The temporary copy of the database cannot be created or written.
     #[error(
         "cannot copy {path} to a temporary directory (set TMPDIR to a writable directory with \
          enough free space)"
@@ -57,37 +59,56 @@ pub enum InspectError {
         path: PathBuf,
         source: io::Error,
     },
+    /// The temporary copy of the database did not open in time. Its disk may be slow or full, or the
+    /// database may be corrupt.
+    #[error(
+        "the temporary copy of {path} did not open within {limit:?}; set TMPDIR to a directory on \
+         a fast disk with enough free space; if it fails again, see \
+         docs/reference/recovery.md#the-temporary-copy"
+    )]
+    CopyTimeout {
+        /// The source of the copy.
+        path: PathBuf,
+        /// The timeout.
+        limit: Duration,
+    },
+}
+
+impl InspectError {
+    /// Returns whether the data itself is missing, corrupt or unreadable. After any other error it
+    /// may be intact, so a restore must not continue without it.
+    #[must_use]
+    pub fn is_fault_of_data(&self) -> bool {
+        match self {
+            Self::Copy { .. }
+            | Self::CopyTimeout { .. }
+            | Self::Store(StoreError::Locked { .. }) => false,
+            Self::NotDataDirectory { .. } | Self::Store(_) => true,
+        }
+    }
 }
 
 /// Inspects a data directory. Fails if the path is not a data directory, a node is running on it,
-/// or the database cannot be copied.
+/// or the temporary copy of the database fails.
 pub fn inspect(path: &Path) -> Result<Inspection, InspectError> {
-    let (_copy, paths) = with_private_database(path)?;
+    let copy = copy_database(path)?;
     let parts = Arc::new(Mutex::new(Parts::default()));
-    let startup_error = run_startup_check(path, &paths, &parts).err();
-    if !parts.lock().ignore_poison().database_opened && paths.database.exists() {
-        read_without_check(&paths, &parts);
+    let startup_error = run_startup_check(path, &copy.paths, &parts).err();
+    if !parts.lock().ignore_poison().database_opened && copy.paths.database.exists() {
+        read_without_check(&copy.paths, &parts);
     }
     let found = std::mem::take(&mut *parts.lock().ignore_poison());
-    let inspection = found.into_inspection(path, &paths, startup_error);
+    let inspection = found.into_inspection(path, &copy, startup_error)?;
     // A node that started in the meantime may have changed the files while they were read.
     directory::check_unused(path)?;
     Ok(inspection)
 }
 
-/// Copies a stopped node's database to a temporary directory, and returns store paths that use the
-/// copy. Dropping the `TempDir` deletes the copy.
-pub(super) fn with_private_database(path: &Path) -> Result<(TempDir, Paths), InspectError> {
+/// Copies a stopped node's database to a temporary directory.
+pub(super) fn copy_database(path: &Path) -> Result<DatabaseCopy, InspectError> {
     check_is_data_directory(path)?;
     directory::check_unused(path)?;
-    let database = path.join(DATABASE_NAME);
-    let copy = TempDir::with_prefix("highwater-inspect-").map_err(copy_error(&database))?;
-    let paths = Paths {
-        database: copy.path().join(DATABASE_NAME),
-        ..Paths::of(path)
-    };
-    copy_tree(&database, &paths.database)?;
-    Ok((copy, paths))
+    DatabaseCopy::create(path)
 }
 
 fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
@@ -111,36 +132,6 @@ fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
     not_data_directory("it contains only unrelated files")
 }
 
-fn copy_error(path: &Path) -> impl FnOnce(io::Error) -> InspectError {
-    let path = path.to_path_buf();
-    move |source| InspectError::Copy { path, source }
-}
-
-/// Recursively copies files and directories. Other file types are not part of a database and are
-/// skipped.
-fn copy_tree(from: &Path, to: &Path) -> Result<(), InspectError> {
-    let entries = match fs::read_dir(from) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(StoreError::io("read", from)(error).into()),
-    };
-    fs::create_dir(to).map_err(copy_error(from))?;
-    for entry in entries {
-        let entry = entry.map_err(StoreError::io("read", from))?;
-        let path = entry.path();
-        let copy = to.join(entry.file_name());
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            copy_tree(&path, &copy)?;
-        } else if path.is_file() {
-            let mut source = File::open(&path).map_err(StoreError::io("read", &path))?;
-            permissions::create_file(&copy)
-                .and_then(|mut copy| io::copy(&mut source, &mut copy))
-                .map_err(copy_error(&path))?;
-        }
-    }
-    Ok(())
-}
-
 /// Runs the startup check as a starting node would.
 fn run_startup_check(
     path: &Path,
@@ -151,9 +142,7 @@ fn run_startup_check(
     let Some((identity, state)) = identity::read(path)? else {
         return Ok(());
     };
-    let to_original =
-        |error: StoreError| error.with_original_path(&paths.database, &path.join(DATABASE_NAME));
-    if recovery::detect_store(paths, state).map_err(to_original)? == StorePresence::Absent {
+    if recovery::detect_store(paths, state)? == StorePresence::Absent {
         return Ok(());
     }
     let owner = match recovery::owner(&identity, path) {
@@ -171,8 +160,7 @@ fn run_startup_check(
         move |database| {
             read_database(database, &seen);
         },
-    )
-    .map_err(to_original)?;
+    )?;
     match apply_log(checked) {
         Ok(state) => parts.lock().ignore_poison().latest_sequences = Some(marks(&state)),
         Err(error) => parts.lock().ignore_poison().unreadable("log", error),
@@ -266,9 +254,10 @@ impl Parts {
     fn into_inspection(
         mut self,
         path: &Path,
-        paths: &Paths,
+        copy: &DatabaseCopy,
         startup_error: Option<StoreError>,
-    ) -> Inspection {
+    ) -> Result<Inspection, InspectError> {
+        let paths = &copy.paths;
         let identity = identity::read(path).unwrap_or_else(|error| {
             self.unreadable("identity", error);
             None
@@ -286,17 +275,21 @@ impl Parts {
         let vote = vote
             .max(superblock_vote.map(VoteFormat::from))
             .map(Vote::from);
-        let original = path.join(DATABASE_NAME);
-        let unreadable = |(part, error): (&'static str, StoreError)| UnreadablePart {
-            part,
-            reason: error_chain(&error.with_original_path(&paths.database, &original)),
+        let describe = |error| match copy.attribute(error) {
+            InspectError::Store(error) => Ok(error_chain(&error)),
+            error => Err(error),
         };
-        Inspection {
+        let mut unreadable = Vec::new();
+        for (part, error) in self.unreadable {
+            let reason = describe(error)?;
+            unreadable.push(UnreadablePart { part, reason });
+        }
+        Ok(Inspection {
             verdict: match startup_error {
                 Some(_) => Verdict::Refused,
                 None => Verdict::Starts,
             },
-            reason: startup_error.map(|error| error_chain(&error)),
+            reason: startup_error.map(describe).transpose()?,
             identity: identity.map(|(identity, _)| identity_view(identity)),
             vote: vote.map(vote_view),
             log: self.log,
@@ -305,8 +298,8 @@ impl Parts {
             table: state.as_ref().map(table_view),
             sequences: state.as_ref().map(marks).unwrap_or_default(),
             latest_sequences: self.latest_sequences,
-            unreadable: self.unreadable.into_iter().map(unreadable).collect(),
-        }
+            unreadable,
+        })
     }
 
     fn snapshot(
