@@ -26,17 +26,23 @@ const ARGUMENTS: [&str; 8] = [
     "--no-proxy-server",
 ];
 
-/// A page in its own browser process.
+/// A page in its own browser process. Its methods use the selected tab.
 pub(crate) struct Page {
     _browser: Child,
     commands: ChildStdin,
     responses: BufReader<ChildStdout>,
     last_id: u64,
-    session: Value,
+    tab: Tab,
     /// Errors and warnings from the page's scripts, content security policy and requests, as
     /// DevTools event parameters.
     pub(crate) errors: Vec<Value>,
     _profile: TempDir,
+}
+
+/// A tab of a browser. The default stands for the browser itself.
+#[derive(Clone, Default)]
+pub(crate) struct Tab {
+    session: Value,
 }
 
 impl Page {
@@ -58,29 +64,47 @@ impl Page {
             responses: BufReader::new(browser.stdout.take().unwrap()),
             _browser: browser,
             last_id: 0,
-            session: Value::Null,
+            tab: Tab::default(),
             errors: Vec::new(),
             _profile: profile,
         };
-        let target = page
-            .call("Target.createTarget", json!({"url": "about:blank"}))
-            .await;
-        let target = json!({"targetId": target["targetId"], "flatten": true});
-        let attached = page.call("Target.attachToTarget", target).await;
-        page.session = attached["sessionId"].clone();
-        for domain in ["Log.enable", "Runtime.enable", "Page.enable"] {
-            page.call(domain, json!({})).await;
-        }
+        page.open_background_tab("about:blank").await;
+        page.show().await;
         page.call("Page.navigate", json!({"url": url})).await;
         page
+    }
+
+    /// Opens a hidden tab, selects it and navigates to `url`.
+    pub(crate) async fn open_background_tab(&mut self, url: &str) -> Tab {
+        self.tab = Tab::default();
+        let blank = json!({"url": "about:blank", "background": true});
+        let target = self.call("Target.createTarget", blank).await;
+        let target = json!({"targetId": target["targetId"], "flatten": true});
+        let attached = self.call("Target.attachToTarget", target).await;
+        self.tab.session = attached["sessionId"].clone();
+        for domain in ["Log.enable", "Runtime.enable", "Page.enable"] {
+            self.call(domain, json!({})).await;
+        }
+        self.call("Page.navigate", json!({"url": url})).await;
+        self.tab.clone()
+    }
+
+    /// Selects a tab without showing it.
+    pub(crate) fn select(&mut self, tab: &Tab) {
+        self.tab = tab.clone();
+    }
+
+    /// Shows the selected tab, which hides the others.
+    pub(crate) async fn show(&mut self) {
+        self.call("Page.bringToFront", json!({})).await;
     }
 
     /// Sends a command, and waits for its result.
     async fn call(&mut self, method: &str, params: Value) -> Value {
         self.last_id += 1;
         let mut command = json!({"id": self.last_id, "method": method, "params": params});
-        if !self.session.is_null() {
-            command["sessionId"] = self.session.clone();
+        if !self.tab.session.is_null() {
+            command["sessionId"] = self.tab.session.clone();
         }
         let command = format!("{command}\0");
         self.commands.write_all(command.as_bytes()).await.unwrap();

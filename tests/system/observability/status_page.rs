@@ -5,6 +5,7 @@ mod figures;
 mod history;
 mod sign_in;
 mod stale;
+mod tabs;
 
 use highwater::RangeCount;
 use highwater_common::health::judge;
@@ -206,11 +207,14 @@ async fn page_reports_a_pending_restore_as_status_does() {
     assert_eq!(check.out, "degraded: a restore is pending\n");
     let badge = page.wait_for("#health", |text| !text.is_empty()).await;
     assert_eq!(badge, "Degraded");
-    assert_eq!(page.text("#problems").await, "A restore is pending.");
+    assert_eq!(
+        page.text("#problems").await,
+        "A restore is pending. Once every sequence of the old cluster exists again or has a floor, \
+         run highwater cluster finish-restore (see docs/operate/backup.md#after-the-restore)."
+    );
 
-    let finish = format!("{url}/v1/cluster/finish-restore");
-    let finished = send("POST", &finish, "", &[]).await;
-    assert_eq!(finished.status, 200, "{}", finished.text);
+    let finished = highwater(&["cluster", "finish-restore", "--url", &url]);
+    assert_eq!(finished.exit, 0, "{}", finished.err);
 
     page.wait_for("#health", |text| text == "Healthy").await;
     assert_eq!(page.text("#problems").await, "");

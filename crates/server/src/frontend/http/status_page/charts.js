@@ -25,11 +25,6 @@ const CHARTS = [
 ];
 const COLOURS = ["first", "second"];
 
-// Adds the rates that a node of release 0.10 omits to a member or a sample, from the whole numbers that it reports.
-export function withRates(load) {
-    return { exact_grants_per_second: load.grants_per_second, lease_errors_per_second: load.refusals_per_second, ...load };
-}
-
 // Makes the charts in this place. They start with the node's recorded samples.
 // The returned function adds further samples, and then the status that was received at the time `at`.
 export function charts(place, samples) {

@@ -47,8 +47,8 @@ export async function ask(path) {
 
 // Yields each of a node's events with the id of that node, until it ends the stream. EventSource could not show a token.
 // It never resumes a stream, because a proxy may choose another node.
-export async function* events() {
-    const answer = await request("/v1/events");
+export async function* events(signal) {
+    const answer = await request("/v1/events", signal);
     const node = answer.headers.get("Highwater-Node");
     const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
     let rest = "";

@@ -1,6 +1,6 @@
 // The status page: looks at the cluster through the node that it came from, and goes on with another one when that is gone.
 
-import { STEP_SECONDS_MAX, charts, withRates } from "./charts.js";
+import { STEP_SECONDS_MAX, charts } from "./charts.js";
 import { PREFIX, Refused, ask, events, firstThere, hasToken, isOneNode, keepToken, linkTo, pageOf } from "./node.js";
 import * as summary from "./summary.js";
 import { ROWS_MAX, showEvent, showMembers, showSequences, startEvents } from "./tables.js";
@@ -28,6 +28,8 @@ const troubles = new Map();
 let addToCharts = null;
 // The latest list with estimates, and its time.
 let estimated = null;
+// The controller that closes the latest event stream.
+let stream = null;
 
 function say(who, what) {
     troubles.set(who, what);
@@ -124,7 +126,7 @@ async function look() {
         troubles.delete(list);
     }
     const ratesOf = ({ id }) => cluster.rates?.find(({ node }) => node === id);
-    showCluster({ ...cluster, members: cluster.members.map((member) => withRates({ ...member, ...ratesOf(member) })) });
+    showCluster({ ...cluster, members: cluster.members.map((member) => ({ ...member, ...ratesOf(member) })) });
     say(look, "");
     const { members, node } = seen.cluster;
     const gone = members.find((member) => `${member.id}` === switchedFrom && summary.isUnreachable(member, seen.cluster));
@@ -157,7 +159,7 @@ async function extendCharts(previousAt) {
 async function recordedSamples() {
     const { samples } = await ask("/v1/cluster/history");
     const now = Date.now();
-    return samples.map((sample) => withRates({ ...sample, at: now - sample.age_ms }));
+    return samples.map((sample) => ({ ...sample, at: now - sample.age_ms }));
 }
 
 function saveState() {
@@ -223,8 +225,14 @@ function more({ sequences, next }, hasMatch) {
 }
 
 // What changes is seen without it, too, only later.
+// A browser has only 6 connections to a node for all its tabs, so a hidden tab keeps no stream.
+// Each new stream starts with the node's recent events, which include the missed ones.
 async function watch() {
-    for await (const [node, event] of events()) {
+    if (document.hidden) {
+        return;
+    }
+    stream = new AbortController();
+    for await (const [node, event] of events(stream.signal)) {
         if (node !== record.node) {
             record.node = node;
             record.events.clear();
@@ -321,6 +329,7 @@ find("#token-form").addEventListener("submit", (submitted) => {
     keepToken(find("#token").value);
     location.reload();
 });
+document.addEventListener("visibilitychange", () => document.hidden ? stream?.abort() : nudge(watch));
 every(LOOK_INTERVAL, look, lookFailed);
 every(LIST_INTERVAL, list, listFailed);
 every(LOOK_INTERVAL, watch, () => {});

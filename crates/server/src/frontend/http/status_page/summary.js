@@ -14,6 +14,8 @@ const NEAR_SECONDS = 30 * DAY;
 const AHEAD_MS = 2_000;
 // The badge of an unavailable cluster, by the kind of its cause.
 const OUTAGES = { restore_wait: "Waiting for hosts", quorum_lost: "Quorum lost", no_leader: "No leader" };
+// The condition comes first, because a sequence that is still missing after this command starts over.
+const FINISH_RESTORE = "Once every sequence of the old cluster exists again or has a floor, run highwater cluster finish-restore (see docs/operate/backup.md#after-the-restore).";
 
 // The table of sequences shows the full name.
 const shortened = (name) => name.length <= 32 ? name : `${name.slice(0, 20)}…${name.slice(-8)}`;
@@ -45,7 +47,8 @@ export function problems({ health, node }) {
     if (!health) {
         return `Node ${node} runs a release before 0.10.0. Upgrade the nodes.`;
     }
-    return sentences(health.problems.slice(health.verdict === "unavailable" ? 1 : 0)).join(" ");
+    const shown = health.problems.slice(health.verdict === "unavailable" ? 1 : 0);
+    return shown.map((problem) => problem.kind === "restore_pending" ? `${sentence(problem)} ${FINISH_RESTORE}` : sentence(problem)).join(" ");
 }
 
 export function health({ health }) {
