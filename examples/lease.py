@@ -15,6 +15,7 @@ import sys
 import time
 import uuid
 from contextlib import closing
+from email.utils import mktime_tz, parsedate_tz
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Any
@@ -51,7 +52,10 @@ class Worker:
         self.urls = [url.strip().rstrip("/") for url in os.environ.get("HIGHWATER_URL", "").split(",")]
         if not all(url.startswith(("http://", "https://")) for url in self.urls):
             raise LeaseError("set HIGHWATER_URL to the nodes' URLs, each with http:// or https://, separated by commas")
-        self.cluster = os.environ.get("HIGHWATER_CLUSTER_ID", "").lower()
+        # The errors of a lease quote the URLs.
+        if any("@" in urlsplit(url).netloc for url in self.urls):
+            raise LeaseError("HIGHWATER_URL must have no user or password: set HIGHWATER_TOKEN_FILE instead")
+        self.cluster = os.environ.get("HIGHWATER_CLUSTER_ID", "").strip().lower()
         if not self.cluster:
             raise LeaseError("set HIGHWATER_CLUSTER_ID to the id that `highwater cluster status` prints")
         self.tls = ssl.create_default_context(cafile=os.environ.get("HIGHWATER_CA_CERT") or None)
@@ -128,15 +132,28 @@ class Worker:
         cause = f"{body.get('code')}: {body.get('detail')}"
         if not body["retryable"]:
             raise Rejection(cause)
-        raise NodeError(cause, float(response.getheader("Retry-After", PAUSE_MIN)))
+        raise NodeError(cause, parse_pause(response.getheader("Retry-After", "")))
 
 
 def read_token(path: str) -> str:
-    """Reads a token file. The error omits the path, which may be the token itself by mistake."""
+    """Reads a token file. The errors omit its content and its path, which may be the token itself by mistake."""
     try:
-        return Path(path).read_text().strip()
+        token = Path(path).read_text(encoding="utf-8-sig", errors="replace").strip()
     except OSError as error:
         raise LeaseError(f"cannot read HIGHWATER_TOKEN_FILE: {error.strerror}") from None
+    # http.client would quote an invalid header in its error.
+    if not (token.isascii() and token.isprintable()):
+        raise LeaseError("HIGHWATER_TOKEN_FILE has a second line or an invalid character: save only the token, as UTF-8")
+    return token
+
+
+def parse_pause(retry_after: str) -> float:
+    """Returns the seconds to wait. A node sends a number, but a proxy may send a date."""
+    try:
+        date = parsedate_tz(retry_after)
+        return max(PAUSE_MIN, mktime_tz(date) - time.time() if date else float(retry_after))
+    except ValueError:
+        return PAUSE_MIN
 
 
 def parse_object(body: bytes) -> dict[str, Any]:

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from unittest import mock
 
 from cluster import Cluster, claim_port
@@ -122,7 +123,7 @@ class Failures(Case):
     def closed_url(self):
         return f"http://127.0.0.1:{claim_port(self)}"
 
-    def proxy(self, target, edit=lambda status, body: (status, body), dropped_header=None):
+    def proxy(self, target, edit=lambda status, body: (status, body), dropped_header=None, retry_after=None):
         """Starts a proxy with the prefix /ids. Returns its URL, and a list that receives each status of `target`."""
         statuses = []
 
@@ -135,8 +136,8 @@ class Failures(Case):
                     statuses.append(response.status)
                     status, body = edit(response.status, response.read())
                 self.send_response(status)
-                if "Retry-After" in response.headers:
-                    self.send_header("Retry-After", response.headers["Retry-After"])
+                if pause := retry_after or response.headers["Retry-After"]:
+                    self.send_header("Retry-After", pause)
                 self.end_headers()
                 self.wfile.write(body)
 
@@ -202,6 +203,31 @@ class Failures(Case):
 
         self.assertEqual(statuses.count(429), 1)
 
+    def test_retry_after_may_be_a_date(self):
+        busy = json.dumps({"code": "busy", "retryable": True}).encode()
+        # A node is retried only if its pause ends before the lease's deadline.
+        for retry_after, is_retried in [
+            ("1", True),
+            ("3600000", False),
+            ("Sun, 06 Nov 1994 08:49:37 GMT", True),
+            ("Fri, 31 Dec 9999 23:59:59 GMT", False),
+            ("Fri Dec 31 23:59:59 9999", False),
+            ("soon", True),
+        ]:
+            with self.subTest(retry_after):
+                failures = [(503, busy)]
+
+                def fail_once(*response, failures=failures):
+                    return failures.pop() if failures else response
+
+                url, _ = self.proxy(self.node.url, fail_once, retry_after=retry_after)
+                worker = self.worker(url)
+
+                if is_retried:
+                    self.assertEqual(len(worker.lease(1, timeout=PATIENCE)), 1)
+                else:
+                    self.assertRaisesRegex(LeaseError, "busy", worker.lease, 1, timeout=PATIENCE)
+
     def test_lease_fails_once_each_node_has_rejected_it(self):
         proxies = [self.proxy(self.node.url) for _ in range(2)]
         worker = self.worker(*(url for url, _ in proxies), sequence="photos-typo")
@@ -264,5 +290,42 @@ class Failures(Case):
         self.assert_fails_with("HIGHWATER_CLUSTER_ID", self.node.url, HIGHWATER_CLUSTER_ID="")
         self.assert_fails_with("HIGHWATER_URL", self.node.url.removeprefix("http://"))
         error = self.assert_fails_with("HIGHWATER_TOKEN_FILE", self.node.url, HIGHWATER_TOKEN_FILE=token)
+        error += self.assert_fails_with("HIGHWATER_URL", f"http://web:{token}@127.0.0.1")
 
         self.assertNotIn(token, error)
+
+    def test_token_file_may_have_a_byte_order_mark_and_white_space(self):
+        file = Path(self.variables["HIGHWATER_TOKEN_FILE"])
+        token = file.read_text().strip()
+        worker = self.worker(self.node.url)
+
+        for text in [token, f"{token}\r\n", f"\n {token}\t\n\n", f"\ufeff{token}\r\n"]:
+            with self.subTest(text):
+                file.write_bytes(text.encode())
+
+                self.assertEqual(len(worker.lease(1, timeout=PATIENCE)), 1)
+
+    def test_token_file_with_other_content_is_rejected_and_not_quoted(self):
+        file = Path(self.variables["HIGHWATER_TOKEN_FILE"])
+        token = file.read_text().strip()
+        texts = [
+            f"# comment\n{token}\n",
+            f"{token}\n{token}",
+            f"{token}\r{token}",
+            f"{token}\n old",
+            f"{token}\0",
+            f"“{token}”",
+        ]
+
+        for content in [*(text.encode() for text in texts), token.encode("utf-16"), token.encode() + b"\xff"]:
+            with self.subTest(content):
+                file.write_bytes(content)
+
+                self.assertNotIn(token, self.assert_fails_with("HIGHWATER_TOKEN_FILE", self.node.url))
+                # An application may log the traceback, or the representation of each error in its chain.
+                with self.assertRaises(LeaseError) as raised:
+                    self.worker(self.node.url).lease(1, timeout=PATIENCE)
+                self.assertIsNone(raised.exception.__context__)
+
+    def test_cluster_id_may_have_white_space_around_it(self):
+        self.assert_prints_the_documented_ids(self.node.url, HIGHWATER_CLUSTER_ID=f" {self.node.cluster_id()}\r\n")
