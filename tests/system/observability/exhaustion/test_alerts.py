@@ -174,7 +174,9 @@ class ExhaustionAlerts(unittest.TestCase):
             uses.append(
                 Use(f"nightly-20d-at-{at}", load(IDS // 20, at), [silent(PAGE, last=HOUR), fires(WARNING, HOUR, 90)])
             )
-        self.check(Cluster(nodes="a"), uses)
+        for started in range(SAMPLE_MINUTES):
+            with self.subTest(started=started):
+                self.check(Cluster(nodes="a", down=[("a", range(started))]), uses)
 
     def test_leader_that_cannot_be_scraped_hides_no_demand(self):
         uses = [
