@@ -328,6 +328,16 @@ class HighestIds(Collisions):
 
         self.assert_fails_once(first, second, id=5000)
 
+    def test_rebuilt_table_that_has_counted_through_a_range_and_stopped_in_a_gap_fails_once(self):
+        # The first range is among the lowest ids of the second shard, or in its middle.
+        for below in "SELECT", rows(1101, 2200):
+            with self.subTest(below):
+                first, second = self.migrated("--native", "SELECT", before=TABLE)
+                first.run(f"{rows(1, 1100)}; {rows(3000, 3000)}; {REBUILD.format('photos_new')}; {counted(2500)}")
+                second.run(f"{below}; {rows(4000, 4010)}; {rows(9000, 11_000)}")
+
+                self.assert_fails_once(first, second, id=4000)
+
     def test_rows_with_granted_ids_do_not_hide_a_collision_after_the_preview(self):
         later = "CREATE TABLE photos_z (id bigserial)"
         first, second = self.migrated("--native", f"{later}; {TABLE}; {counted(1100, name='NULL')}")

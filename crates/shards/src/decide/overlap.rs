@@ -1,8 +1,9 @@
 //! Decides whether the tables of one shared sequence store the same ids, from a sample of each.
 //!
 //! A new sequence starts low, so it collides at the lowest ids. The sequence of a rebuilt table
-//! continues above the table's rows, so it collides at the highest ids. Bounds alone would also report
-//! interleaved ids, and a row that only one shard has below its band.
+//! continues above the table's rows, so it collides with the last ids of another table that it has
+//! reached. Bounds alone would also report interleaved ids, and a row that only one shard has below
+//! its band.
 //!
 //! Equal rows under one id are harmless, as in a lookup table. Different rows are a collision.
 
@@ -82,7 +83,10 @@ fn postdates_conversion(survey: &Survey, oid: u32) -> bool {
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Sample {
     lowest_ids: BTreeSet<u64>,
-    pub(crate) highest_ids: BTreeSet<u64>,
+    highest_ids: BTreeSet<u64>,
+    /// The last ids that the local keys of other tables have passed.
+    #[serde(skip)]
+    pub(crate) passed_ids: BTreeSet<u64>,
     /// The ids between those two ends that a lookup has found.
     #[serde(skip)]
     pub(crate) found_ids: BTreeSet<u64>,
@@ -126,7 +130,26 @@ struct Span {
 impl Sample {
     /// Returns all ids that the table is known to store.
     pub(crate) fn known_ids(&self) -> BTreeSet<u64> {
-        &(&self.lowest_ids | &self.highest_ids) | &self.found_ids
+        &(&self.lowest_ids | &self.sought_ids()) | &self.found_ids
+    }
+
+    /// Returns the ids to look up in the other tables.
+    pub(crate) fn sought_ids(&self) -> BTreeSet<u64> {
+        &self.highest_ids | &self.passed_ids
+    }
+
+    /// Returns the id up to which a local key has counted.
+    pub(crate) fn local_end(&self) -> Option<u64> {
+        self.highest_ids.last().copied().filter(|_| self.is_local)
+    }
+
+    /// Returns those of these ends of local keys that have passed an id of this table, but none of its
+    /// highest ids.
+    pub(crate) fn inner_ends(&self, ends: &BTreeSet<u64>) -> Vec<u64> {
+        match self.lowest_ids.first().zip(self.highest_ids.first()) {
+            Some((lowest, highest)) => ends.range(lowest..highest).copied().collect(),
+            None => Vec::new(),
+        }
     }
 
     /// Returns those of these ids that lie between the two ends, so that they need a lookup.
@@ -228,8 +251,8 @@ mod tests {
         Sample {
             lowest_ids: lowest_ids.iter().copied().collect(),
             highest_ids: BTreeSet::from([highest_id]),
-            found_ids: BTreeSet::new(),
             is_local: true,
+            ..Sample::default()
         }
     }
 

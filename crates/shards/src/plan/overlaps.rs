@@ -171,13 +171,27 @@ fn warning(key: &Key, sampled: &[ShardSamples<'_>]) -> Option<Finding> {
     })
 }
 
-/// Looks up the highest ids of each table in the other tables, which may have continued far above them.
-async fn look_up_highest_ids(sampled: &mut [ShardSamples<'_>]) -> Result<(), Error> {
-    let highest_ids = all_samples(sampled).flat_map(|it| &it.highest_ids);
-    let highest_ids: BTreeSet<_> = highest_ids.copied().collect();
+/// Adds the last ids of each table that each local key has passed. Such a key can count through a
+/// range of that table and stop in a gap, so that neither table stores the highest ids of the other.
+async fn read_passed_ids(sampled: &mut [ShardSamples<'_>]) -> Result<(), Error> {
+    let ends = BTreeSet::from_iter(all_samples(sampled).filter_map(Sample::local_end));
     each(sampled, async |ShardSamples { shard, samples }| {
         for (stored, sample) in samples {
-            let ids = sample.unread_ids(&highest_ids);
+            let ends = sample.inner_ends(&ends);
+            sample.passed_ids = samples::up_to(shard, stored.key, &ends).await?;
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(())
+}
+
+/// Looks up the highest and the passed ids of each table in the other tables.
+async fn look_up_ids(sampled: &mut [ShardSamples<'_>]) -> Result<(), Error> {
+    let sought = BTreeSet::from_iter(all_samples(sampled).flat_map(Sample::sought_ids));
+    each(sampled, async |ShardSamples { shard, samples }| {
+        for (stored, sample) in samples {
+            let ids = sample.unread_ids(&sought);
             sample.found_ids = samples::stored(shard, stored.key, &ids).await?;
         }
         Ok(())
@@ -195,7 +209,8 @@ async fn collision(
     for ShardSamples { samples, .. } in &mut sampled {
         samples.retain(|(stored, _)| stored.state != KeyState::Unconverted);
     }
-    look_up_highest_ids(&mut sampled).await?;
+    read_passed_ids(&mut sampled).await?;
+    look_up_ids(&mut sampled).await?;
     let repeated = overlap::repeated_ids(all_samples(&sampled));
     let rows = each(sampled, async |ShardSamples { shard, samples }| {
         let mut rows = Vec::new();

@@ -40,6 +40,25 @@ pub(crate) async fn ids(
     Ok(shard.read(&query).await?.pop().unwrap_or_default())
 }
 
+/// Returns a table's last ids up to each of these ends. The ends share the size of one sample.
+pub(crate) async fn up_to(shard: &Shard, key: &Key, ends: &[u64]) -> Result<BTreeSet<u64>, Error> {
+    if ends.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let column = format!("stored.{}", identifier(&key.column));
+    let query = format!(
+        "{INDEX_SETTINGS};
+         SELECT sample.id::bigint FROM unnest({}::bigint[]) AS ends (id), LATERAL (
+            SELECT {column} FROM {} AS stored WHERE {column} BETWEEN 0 AND ends.id
+            ORDER BY 1 DESC LIMIT {}) AS sample (id)",
+        sql::array(ends),
+        key.relation,
+        SAMPLED_IDS.div_ceil(ends.len())
+    );
+    let ids: Vec<u64> = shard.read(&query).await?;
+    Ok(BTreeSet::from_iter(ids))
+}
+
 /// Returns those of these ascending ids that a table stores.
 pub(crate) async fn stored(shard: &Shard, key: &Key, ids: &[u64]) -> Result<BTreeSet<u64>, Error> {
     let Some((first, last)) = ids.first().zip(ids.last()) else {
