@@ -1,7 +1,8 @@
 """Follows "Keys that already collide" of docs/operate/shards.md as it is printed."""
 
-from conversion import CONFLICT
-from shard_pages import RENUMBERING_COMMANDS, RENUMBERING_SQL
+from conversion import CHECK_FAILED, CONFLICT
+from pages import span
+from shard_pages import RENUMBERING_COMMANDS, RENUMBERING_SQL, RUNBOOKS
 from test_collisions import REBUILD
 from test_shard_guide import CHECK, CONVERT, FIRST_CONVERT, SHARDS, Pages
 
@@ -9,8 +10,8 @@ NATIVE = f"{CONVERT} --native"
 PHOTOS = "CREATE TABLE photos (id bigserial PRIMARY KEY, name text)"
 LIKES = """CREATE TABLE likes (photo_id bigint REFERENCES photos, name text);
     INSERT INTO likes SELECT id, name FROM photos"""
-# The commands without the line that changes a shard.
-VERIFICATION = "\n".join(line for line in RENUMBERING_COMMANDS.splitlines() if "renumber.sql" not in line)
+# The function and the last line.
+VERIFICATION = "\n".join(line for line in RENUMBERING_COMMANDS.splitlines() if not line.endswith("&&"))
 
 
 class Runbook(Pages):
@@ -113,6 +114,34 @@ class OtherCases(Runbook):
         self.sql(PHOTOS, ["shard2"])
 
         self.shell(VERIFICATION, code=1)
+
+    def test_verification_fails_for_a_role_that_sees_only_some_rows(self):
+        self.sql(PHOTOS)
+        self.insert(1)
+        self.sql("ALTER TABLE photos ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY")
+
+        self.assertIn("row-level security", self.shell(f"export PGUSER=app; {VERIFICATION}", code=1).screen)
+
+    def test_key_that_still_counts_locally_is_not_renumbered(self):
+        self.sql(PHOTOS)
+        self.insert(1)
+        self.sql(LIKES)
+
+        self.renumber(code=CHECK_FAILED)
+
+        self.assertEqual(self.sql("SELECT id FROM photos"), [1, 1])
+
+    def test_schemas_as_shards(self):
+        for schema in "tenant1", "tenant2":
+            rows = f"{PHOTOS}; INSERT INTO photos DEFAULT VALUES; {LIKES}"
+            self.sql(f"CREATE SCHEMA {schema}; SET search_path = {schema}; {rows}", ["shard1"])
+        self.shell(NATIVE)
+        second = span(RUNBOOKS, "'dbname=app").replace("=app", "=shard1")
+        script = RENUMBERING_COMMANDS.replace("in shard1 shard2", f"in {second.replace('tenant2', 'tenant1')} {second}")
+
+        self.renumber(script=script.replace("-X shard2", f"-X {second}"))
+
+        self.assert_shared(self.sql("SELECT id FROM tenant1.photos UNION ALL SELECT id FROM tenant2.photos", ["shard1"]), 0)
 
     def test_key_without_a_default_needs_the_call_of_its_sequence(self):
         self.sql("CREATE TABLE photos (id bigint PRIMARY KEY, name text); CREATE SEQUENCE photos_seq")

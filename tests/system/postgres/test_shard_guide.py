@@ -352,13 +352,13 @@ class NativeRecipes(Pages):
 
     def test_renumbered_rows_move_with_copy_but_not_with_a_dump(self):
         self.create("bigint GENERATED ALWAYS AS IDENTITY")
-        self.sql("CREATE TABLE likes (photo_id bigint REFERENCES photos); INSERT INTO likes VALUES (5000)")
+        self.sql(
+            "CREATE TABLE likes (photo_id bigint REFERENCES photos INITIALLY DEFERRED); INSERT INTO likes VALUES (5000)"
+        )
         self.shell(f"{CONVERT} --native")
         unlock, lock = (span(RUNBOOKS, f"ALTER TABLE photos ALTER id SET GENERATED {it}") for it in ("BY", "ALWAYS"))
         self.renumber(code=3)
-        self.sql(unlock, ["shard2"])
-        self.renumber()
-        self.sql(lock, ["shard2"])
+        self.renumber(RENUMBERING_SQL.replace("BEGIN;", f"BEGIN; {unlock}").replace("COMMIT;", f"{lock} COMMIT;"))
         dump = f"{span(RUNBOOKS, 'pg_dump --data-only')} -t photos shard1 | psql -X1 -v ON_ERROR_STOP=1 shard2"
         self.assertIn("setval", self.shell(dump, code=3).screen)
 
