@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn retry_after_is_capped_at_one_minute() {
         let parse_delay = |text: &'static str| {
-            let value = reqwest::header::HeaderValue::from_static(text);
+            let value = HeaderValue::from_static(text);
             retry_after(&HeaderMap::from_iter([(RETRY_AFTER, value)]))
         };
 
