@@ -376,7 +376,7 @@ tests:
       - {expr: *exhaustion, eval_time: 20m, exp_samples: [*warning]}
       - {expr: *exhaustion, eval_time: 22m, exp_samples: [*warning]}
 
-  - name: an outage ends the warning after 7 minutes, but not the page
+  - name: an outage ends neither the warning nor the page
     interval: 1m
     input_series:
       - {series: 'highwater_build_info{job="ids", instance="a"}', values: '1x29 stale _x19 1x20'}
@@ -386,8 +386,8 @@ tests:
       - {series: 'highwater_sequence_exhausted_in_seconds{job="ids", instance="a", sequence="p"}', values: '3600x29 stale _x24 3600x15'}
     promql_expr_test:
       - {expr: *exhaustion, eval_time: 36m, exp_samples: [*warning, *critical]}
-      - {expr: *exhaustion, eval_time: 45m, exp_samples: [*critical]}
-      - {expr: *exhaustion, eval_time: 54m, exp_samples: [*critical]}
+      - {expr: *exhaustion, eval_time: 45m, exp_samples: [*warning, *critical]}
+      - {expr: *exhaustion, eval_time: 54m, exp_samples: [*warning, *critical]}
       - {expr: *exhaustion, eval_time: 61m, exp_samples: [*warning, *critical]}
 
   - name: widening a sequence resolves both alerts immediately, although a node is down

@@ -166,11 +166,13 @@ groups:
             unless on (job, instance) highwater_ready == 0
           )
           unless job_sequence:highwater_sequence_remaining:plans
+      # Each step is a mean too, because one reading in 5 minutes could halve or double a short job.
+      - record: job_sequence:highwater_sequence_ids_per_second:demand1d
+        expr: sum_over_time(avg_over_time(job_sequence:highwater_sequence_ids_per_second:demand[5m])[1d:5m]) / 288
       # The next two alerts compare a counter's mean demand with the ids that it has left now. The mean
       # is a sum divided by the number of steps, because avg_over_time would skip the steps without a
       # demand. Reading the last value within 7 minutes bridges a restart.
       - alert: HighwaterSequenceNearEnd
-        # Each step is a mean too, because one reading in 5 minutes could halve or double a short job.
         expr: |
           (
             job_sequence:highwater_sequence_used_ratio:max >= 0.8
@@ -180,20 +182,37 @@ groups:
             )
             or last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:exact[7m]) < 30 * 86400
             or last_over_time(job_sequence:highwater_sequence_remaining:min[7m])
-              < 30 * 86400 * sum_over_time(avg_over_time(job_sequence:highwater_sequence_ids_per_second:demand[5m])[1d:5m]) / 288
+              < 30 * 86400 * job_sequence:highwater_sequence_ids_per_second:demand1d
           ) unless job_sequence:highwater_sequence_remaining:plans
+          or (
+            max by (job, sequence) (ALERTS{alertname="HighwaterSequenceNearEnd", alertstate="firing"})
+            and (
+              last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:exact[1d]) < 30 * 86400
+              or last_over_time(job_sequence:highwater_sequence_remaining:min[1d])
+                < 30 * 86400 * job_sequence:highwater_sequence_ids_per_second:demand1d
+            )
+            and on (job) last_over_time(job:highwater:known[1d])
+            unless on (job) job:highwater:serving
+          )
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Sequence {{ $labels.sequence }} is at least 80% used or will be exhausted within 30 days"
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatersequencenearend'
       - alert: HighwaterSequenceEnds
+        # An outage is no sign of less demand, so a firing alert counts only the minutes of service.
         expr: |
           (
             job_sequence:highwater_sequence_used_ratio:max >= 0.95
             or last_over_time(job_sequence:highwater_sequence_exhausted_in_seconds:exact[7m]) < 86400
             or last_over_time(job_sequence:highwater_sequence_remaining:min[7m])
               < 86400 * sum_over_time(job_sequence:highwater_sequence_ids_per_second:demand[2h:1m]) / 120
+            or (
+              max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})
+              and last_over_time(job_sequence:highwater_sequence_remaining:min[7m])
+                < 86400 * sum_over_time(job_sequence:highwater_sequence_ids_per_second:demand[2h:1m])
+                  / on (job) group_left count_over_time(job:highwater:serving[2h:1m])
+            )
           ) unless job_sequence:highwater_sequence_remaining:plans
           or (
             max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})

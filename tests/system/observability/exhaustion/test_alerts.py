@@ -201,13 +201,15 @@ class ExhaustionAlerts(unittest.TestCase):
     def test_outage_starts_no_page_and_ends_none(self):
         uses = [
             Use("workers-restart", load(800, at=298), [silent(PAGE, last=450), silent(WARNING, last=450)], max_value=99999),
-            Use(
-                "steady-50h", steady(50 * HOUR), [silent(PAGE, last=450), fires(WARNING, 180, 305), fires(WARNING, 340, 450)]
-            ),
+            Use("steady-50h", steady(50 * HOUR), [silent(PAGE, last=450), fires(WARNING, 180, 450)]),
             Use("steady-20h", steady(20 * HOUR), [fires(PAGE, BEGIN + 100, 450)]),
-            Use("every-20m-20h", job(20, 20 * HOUR), [fires(PAGE, BEGIN + 140, 450)]),
+            Use("steady-24h", steady(DAY), [fires(PAGE, 200, 450)]),
+            Use("widened", both(steady(6 * HOUR), change(400, max_value=10**15)), [silent(PAGE, 400, 450)]),
+            Use("stopped", until(300, steady(20 * HOUR)), [fires(PAGE, 200, 319), silent(PAGE, 425, 450)]),
         ]
-        self.check(Cluster(down=[*STAGGERED, ("abc", range(300, 320))]), uses)
+        periodic = Use("every-20m-20h", job(20, 20 * HOUR), [fires(PAGE, BEGIN + 140, 450)])
+        self.check(Cluster(down=[*STAGGERED, ("abc", range(300, 320))]), [*uses, periodic])
+        self.check(Cluster(down=[*STAGGERED, ("abc", range(300, 370))]), uses)
 
     def test_loss_of_the_quorum_ends_no_alert_until_the_cluster_grants_again(self):
         verdicts = [fires(PAGE, BEGIN + 100, 539), silent(PAGE, 540, 600), fires(PAGE, 630, 660), fires(WARNING, 120, 660)]
