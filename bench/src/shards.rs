@@ -192,10 +192,12 @@ impl Shard {
         ]);
         for table in &tables {
             let insert = format!("INSERT INTO {} (title) {rows}", table.name());
-            command.args(["-c", &format!("\\! {pause}")]);
+            // The insert must not follow this directly. It would wait for the CPU, for a random
+            // time, while the previous connection's process exits.
             if connection == Connection::New {
                 command.args(["-c", "\\connect"]);
             }
+            command.args(["-c", &format!("\\! {pause}")]);
             command.args(["-c", &insert]);
         }
         let output = process::run("psql", command.env("LC_ALL", "C"))?;
