@@ -55,10 +55,13 @@ class Worker:
         # The errors of a lease quote the URLs.
         if any("@" in urlsplit(url).netloc for url in self.urls):
             raise LeaseError("HIGHWATER_URL must have no user or password: set HIGHWATER_TOKEN_FILE instead")
-        self.cluster = os.environ.get("HIGHWATER_CLUSTER_ID", "").strip().lower()
+        self.cluster = os.environ.get("HIGHWATER_CLUSTER_ID", "").lstrip("\ufeff").strip().lower()
         if not self.cluster:
             raise LeaseError("set HIGHWATER_CLUSTER_ID to the id that `highwater cluster status` prints")
-        self.tls = ssl.create_default_context(cafile=os.environ.get("HIGHWATER_CA_CERT") or None)
+        try:
+            self.tls = ssl.create_default_context(cafile=os.environ.get("HIGHWATER_CA_CERT") or None)
+        except OSError as error:
+            raise LeaseError(f"cannot read HIGHWATER_CA_CERT: {error.strerror}") from None
         self.highest = -1
         self.is_fenced = False
 

@@ -289,6 +289,7 @@ class Failures(Case):
 
         self.assert_fails_with("HIGHWATER_CLUSTER_ID", self.node.url, HIGHWATER_CLUSTER_ID="")
         self.assert_fails_with("HIGHWATER_URL", self.node.url.removeprefix("http://"))
+        self.assert_fails_with("HIGHWATER_CA_CERT", self.node.url, HIGHWATER_CA_CERT="/nonexistent/ca.crt")
         error = self.assert_fails_with("HIGHWATER_TOKEN_FILE", self.node.url, HIGHWATER_TOKEN_FILE=token)
         error += self.assert_fails_with("HIGHWATER_URL", f"http://web:{token}@127.0.0.1")
 
@@ -328,4 +329,4 @@ class Failures(Case):
                 self.assertIsNone(raised.exception.__context__)
 
     def test_cluster_id_may_have_white_space_around_it(self):
-        self.assert_prints_the_documented_ids(self.node.url, HIGHWATER_CLUSTER_ID=f" {self.node.cluster_id()}\r\n")
+        self.assert_prints_the_documented_ids(self.node.url, HIGHWATER_CLUSTER_ID=f"\ufeff {self.node.cluster_id()}\r\n")
