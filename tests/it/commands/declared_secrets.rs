@@ -448,7 +448,7 @@ async fn declared_secret_stays_invalid_after_the_documented_response_to_a_leak()
     let declaration = documented_command("Declare a token", 1);
     assert_eq!(fixture.shell(&declaration), 0);
 
-    assert_eq!(fixture.shell(&documented_command("Revoke a token", 1)), 0);
+    assert_eq!(fixture.shell(&documented_command("Revoke a token", 0)), 0);
 
     assert_eq!(fixture.shell(&declaration), 4);
     let files = ["api.token", "api.new.token"];
