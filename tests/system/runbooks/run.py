@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """Runs the manual's runbooks back to back against a Highwater binary, while a worker leases ids.
 
-It needs root, iproute2, nftables and a C compiler.
+It needs root, iproute2, nftables and a C compiler. This command runs one kind of step:
+
+    tests/system/runbooks/run.py --program target/debug/highwater --first 2 --steps replace_running --verbose
 """
 
 from __future__ import annotations
