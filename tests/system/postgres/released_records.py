@@ -26,6 +26,9 @@ class RecordedShards(BufferedShards):
         scripted = self.clone_shards()
         converted = self.clone_shards()
         seen = []
+        # The changelog lets the writers of a shard from release 0.6.0 keep running only after this call.
+        for _, first_scripted in scripted, converted:
+            first_scripted.run("CALL highwater.inline_next_id()", "postgres")
 
         with Load([shard.address() for shard in scripted + converted], seen, sizes=(1, 30, 300)) as load:
             load.wait_for_ids(1)
