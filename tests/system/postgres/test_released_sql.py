@@ -106,12 +106,15 @@ class Server(Case):
         for name, scripts, upgrade in cases:
             with self.subTest(name):
                 check(Database(self, scripts), upgrade)
+            # The connections of all releases together would exceed the server's limit.
+            self.doCleanups()
 
     def check_each_source(self, check):
         """Calls `check` with a new database for the scripts of each release, and for the current ones."""
         for scripts in [*RELEASES, ROOT]:
             with self.subTest(str(scripts)):
                 check(Database(self, scripts))
+            self.doCleanups()
 
     @contextmanager
     def assert_fails_with(self, sqlstate):
