@@ -169,6 +169,14 @@ groups:
       # Each step is a mean too, because one reading in 5 minutes could halve or double a short job.
       - record: job_sequence:highwater_sequence_ids_per_second:demand1d
         expr: sum_over_time(avg_over_time(job_sequence:highwater_sequence_ids_per_second:demand[5m])[1d:5m]) / 288
+      # The mean that keeps a page firing. A restart or an outage is no sign of less demand, so it skips
+      # the minutes without a measurement. A node's rate covers an outage for 10 more minutes.
+      - record: job_sequence:highwater_sequence_ids_per_second:measured2h
+        expr: |
+          avg_over_time((
+            job_sequence:highwater_sequence_ids_per_second:demand
+            unless on (job) last_over_time(ALERTS{alertname="HighwaterNoLeader", alertstate="firing"}[10m])
+          )[2h:1m])
       # The next two alerts compare a counter's mean demand with the ids that it has left now. The mean
       # is a sum divided by the number of steps, because avg_over_time would skip the steps without a
       # demand. Reading the last value within 7 minutes bridges a restart.
@@ -200,7 +208,6 @@ groups:
           summary: "Sequence {{ $labels.sequence }} is at least 80% used or will be exhausted within 30 days"
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatersequencenearend'
       - alert: HighwaterSequenceEnds
-        # An outage is no sign of less demand, so a firing alert counts only the minutes of service.
         expr: |
           (
             job_sequence:highwater_sequence_used_ratio:max >= 0.95
@@ -210,8 +217,7 @@ groups:
             or (
               max by (job, sequence) (ALERTS{alertname="HighwaterSequenceEnds", alertstate="firing"})
               and last_over_time(job_sequence:highwater_sequence_remaining:min[7m])
-                < 86400 * sum_over_time(job_sequence:highwater_sequence_ids_per_second:demand[2h:1m])
-                  / on (job) group_left count_over_time(job:highwater:serving[2h:1m])
+                < 86400 * last_over_time(job_sequence:highwater_sequence_ids_per_second:measured2h[1d])
             )
           ) unless job_sequence:highwater_sequence_remaining:plans
           or (

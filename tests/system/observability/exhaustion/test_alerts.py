@@ -211,9 +211,19 @@ class ExhaustionAlerts(unittest.TestCase):
         self.check(Cluster(down=[*STAGGERED, ("abc", range(300, 320))]), [*uses, periodic])
         self.check(Cluster(down=[*STAGGERED, ("abc", range(300, 370))]), uses)
 
-    def test_loss_of_the_quorum_ends_no_alert_until_the_cluster_grants_again(self):
-        verdicts = [fires(PAGE, BEGIN + 100, 539), silent(PAGE, 540, 600), fires(PAGE, 630, 660), fires(WARNING, 120, 660)]
-        self.check(Cluster(down=[*STAGGERED, ("ab", range(300, 540))]), [Use("steady-20h", steady(20 * HOUR), verdicts)])
+    def test_long_outage_ends_no_alert_that_is_still_true(self):
+        uses = [
+            Use("stopped", until(300, steady(20 * HOUR)), [fires(PAGE, 200, 539), silent(PAGE, 560, 660)]),
+            Use("widened", both(steady(6 * HOUR), change(541, max_value=10**15)), [silent(PAGE, 541, 660)]),
+            Use("steady-20h", steady(20 * HOUR), [fires(PAGE, BEGIN + 100, 660), fires(WARNING, 120, 660)]),
+        ]
+        for nodes in "ab", "abc":
+            with self.subTest(nodes):
+                self.check(Cluster(down=[*STAGGERED, (nodes, range(300, 540))]), uses)
+
+    def test_restart_ends_no_page_that_has_just_begun(self):
+        uses = [Use("steady-27h", steady(27 * HOUR), [silent(PAGE, last=190), fires(PAGE, 220, 400)])]
+        self.check(Cluster(nodes="a", down=[("a", [225])]), uses)
 
     def test_new_prometheus_does_not_extrapolate_its_first_minutes(self):
         harmless = [silent(PAGE, last=450), silent(WARNING, last=450)]
