@@ -325,6 +325,122 @@ tests:
           {labels: '{sequence="repeats"}', value: 1},
           {labels: '{sequence="counter"}', value: 1}]}
 
+  # The cases of HighwaterMarkFell, harmless ones first. In each case, a counter and a time-based
+  # sequence have the same marks.
+  - name: no mark falls in a restart, although the leader replays its log
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x10 stale _x1 1x28'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '100+100x10 stale _x1 500 1100x27'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '100+100x10 stale _x1 500 1100x27'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x10 stale _x1 0x28'}
+    promql_expr_test:
+      - {expr: &fell 'count by (sequence) (ALERTS{alertname="HighwaterMarkFell"})', eval_time: 20m, exp_samples: []}
+
+  - name: no mark falls in a leader change, although the new leader is one scrape behind
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x10 0x29'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '100+100x10 1100x29'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '100+100x10 1100x29'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x40'}
+      - {series: 'highwater_leads{job="ids", instance="b"}', values: '0x10 1x29'}
+      - {series: 'highwater_sequence_high{job="ids", instance="b", sequence="counter"}', values: '100+100x9 1000x1 1100x28'}
+      - {series: 'highwater_sequence_high{job="ids", instance="b", sequence="timed"}', values: '100+100x9 1000x1 1100x28'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="b", sequence="timed"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *fell, eval_time: 20m, exp_samples: []}
+
+  - name: no mark falls while a follower lags and catches up
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '100+100x40'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '100+100x40'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x40'}
+      - {series: 'highwater_leads{job="ids", instance="b"}', values: '0x40'}
+      - {series: 'highwater_sequence_high{job="ids", instance="b", sequence="counter"}', values: '100+10x29 3100+100x10'}
+      - {series: 'highwater_sequence_high{job="ids", instance="b", sequence="timed"}', values: '100+10x29 3100+100x10'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="b", sequence="timed"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *fell, eval_time: 20m, exp_samples: []}
+
+  - name: no mark falls in a gap between scrapes
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x10 stale _x4 1x24'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '100+100x10 stale _x4 1700x24'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '100+100x10 stale _x4 1700x24'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x10 stale _x4 0x24'}
+    promql_expr_test:
+      - {expr: *fell, eval_time: 20m, exp_samples: []}
+
+  - name: no mark falls while a partitioned former leader keeps its role
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '100+100x10 1100x29'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '100+100x10 1100x29'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x40'}
+      - {series: 'highwater_leads{job="ids", instance="b"}', values: '0x10 1x29'}
+      - {series: 'highwater_sequence_high{job="ids", instance="b", sequence="counter"}', values: '100+100x11 1200x28'}
+      - {series: 'highwater_sequence_high{job="ids", instance="b", sequence="timed"}', values: '100+100x11 1200x28'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="b", sequence="timed"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *fell, eval_time: 20m, exp_samples: []}
+
+  - name: only the counter's mark fell if both sequences are idle after a restore
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '1000x10 300x29'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '1000x10 300x29'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *fell, eval_time: 20m, exp_samples: [&counter {labels: '{sequence="counter"}', value: 1}]}
+
+  - name: only the counter's mark fell if the first grant after a restore skips the old mark
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '1000x10 300x9 5000x19'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '1000x10 300x9 5000x19'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *fell, eval_time: 20m, exp_samples: [*counter]}
+
+  - name: both marks fell if grants continue below the old mark
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '1000x10 300+10x29'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '1000x10 300+10x29'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *fell, eval_time: 6m, exp_samples: []}
+      - {expr: *fell, eval_time: 7m, exp_samples: [*counter, &timed {labels: '{sequence="timed"}', value: 1}]}
+
+  - name: both marks fell after a single grant below the old mark
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x40'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '1000x10 300x9 400x19'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '1000x10 300x9 400x19'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x40'}
+    promql_expr_test:
+      - {expr: *fell, eval_time: 11m, exp_samples: [*counter]}
+      - {expr: *fell, eval_time: 11m30s, exp_samples: [*counter, *timed]}
+
+  - name: both marks fell if that grant is made during a short gap between scrapes
+    interval: 30s
+    input_series:
+      - {series: 'highwater_leads{job="ids", instance="a"}', values: '1x20 stale _x1 1x17'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="counter"}', values: '1000x10 300x9 stale _x1 400x17'}
+      - {series: 'highwater_sequence_high{job="ids", instance="a", sequence="timed"}', values: '1000x10 300x9 stale _x1 400x17'}
+      - {series: 'highwater_sequence_ahead_seconds{job="ids", instance="a", sequence="timed"}', values: '0x20 stale _x1 0x17'}
+    promql_expr_test:
+      - {expr: *fell, eval_time: 20m, exp_samples: [*counter, *timed]}
+
   - name: a used ratio warns after 10 minutes and pages after 1 minute
     interval: 1m
     input_series:

@@ -306,12 +306,13 @@ groups:
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwaterrestorepending'
       # The marks that are lower on the leader than they were before. The offset allows for scrapes
       # that happen at different times. The next grant of a time-based sequence normally skips past its
-      # old mark, so a lower mark matters only if it has risen and is still lower.
+      # old mark, so a lower mark matters only if it has risen and is still lower. With a scrape per
+      # minute, a rise needs a range of 3 minutes to be visible in 2 evaluations.
       - record: job_sequence:highwater_sequence_high:lower
         expr: |
           max by (job, sequence) (
             highwater_sequence_high and on (job, instance) highwater_leads == 1
-            unless (highwater_sequence_ahead_seconds and highwater_sequence_high == min_over_time(highwater_sequence_high[2m]))
+            unless (highwater_sequence_ahead_seconds and highwater_sequence_high == min_over_time(highwater_sequence_high[3m]))
           )
           < max by (job, sequence) (max_over_time(highwater_sequence_high[1d] offset 2m))
       # After a crash, a leader reports lower marks until it has applied its log.
