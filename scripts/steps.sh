@@ -9,7 +9,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/environment.sh"
 exec </dev/null # No step may wait for input.
 
 # The revisions of the releases that support a rolling upgrade to this one, oldest first.
-ROLLING_RELEASES=(2144622 98e15a5 dde32bd 58ab82d)
+ROLLING_RELEASES=(2144622 98e15a5 dde32bd 58ab82d 9f30376)
 # shellcheck disable=SC2034 # Other scripts use it.
 LATEST_RELEASE=${ROLLING_RELEASES[-1]}
 

@@ -1,4 +1,4 @@
-// The names and types of releases 0.3.0 to 0.14.0. If this file stops compiling, so do programs written against them.
+// The names and types of releases 0.3.0 to 0.14.1. If this file stops compiling, so do programs written against them.
 // Add to it, but do not change or remove a line.
 
 package highwater_test

@@ -125,6 +125,10 @@ token create declared --scope read --secret-file first.token; token create decla
 token create declared --scope read --secret-file second.token; token rotate declared --secret-file second.token
 token create declared --secret-file second.token --scope read; token create declared --scope admin --secret-file second.token
 token show declared; token create root --scope read --secret-file admin.token
+token generate --out third.token; token create replaced --scope read --secret-file third.token --replace --expires-in 90d
+token generate --out fourth.token; token create replaced --scope admin --secret-file fourth.token --replace --expires-in 90d
+token create replaced --scope read --secret-file fourth.token --replace --overlap 7d --force --expires-in 90d
+token rotate replaced --secret-file fourth.token --overlap 0s; token rotate replaced --secret-file fourth.token --expires-in 1d
 errors shard_conflict; agent --listen 127.0.0.1:0 --reserve 15m --max-age 1s
 wait; lease p --timeout 1ms; lease p --ca-cert bad.csv
 errors exhausted; errors nonsense; nonsense; member remove 2; member add --timeout 1s

@@ -1,7 +1,7 @@
 """Checks on a real PostgreSQL server that the SQL scripts stay compatible with those in tests/compat/VERSION/sql.
 
 Each case also runs with a release's own scripts, so it states only what that release did. The commands are those of
-the manuals of 0.6.0 to 0.14.0. Add to this file, but do not adapt a case to a new script.
+the manuals of 0.6.0 to 0.14.1. Add to this file, but do not adapt a case to a new script.
 """
 
 import shutil

@@ -53,7 +53,7 @@ fn releases_since(first: &str) -> Vec<String> {
 }
 
 /// Node 1 has a snapshot of the release's second newest version, and nodes 2 and 3 of the newest:
-/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.14.0. All have later entries in sled, and the last
+/// 4 and 5 for 0.1.0, 6 and 7 for 0.2.0 to 0.14.1. All have later entries in sled, and the last
 /// ones only in the journal. The nodes dial their recorded addresses, so the test runs in a private
 /// network.
 #[tokio::test]
