@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 from buffers import IdCase, Load, connect, insert
 from conversion import CHECK_FAILED, MARGIN, Conversion, Database
 from nodes import wait_until
-from pages import block, span
+from pages import span
 from postgres import Postgres, programs, start_pgbouncer
 from psycopg import errors
-from shard_pages import GUIDE, RUNBOOKS
+from shard_pages import GUIDE, REPAIR_SQL
 from shards import value
 from tools import run
 
@@ -468,7 +468,7 @@ class Commands(Shards):
         retried.run(seed)
         self.assertRaises(errors.ForeignKeyViolation, retried.run, refer)
 
-        self.migrate(shards, block(RUNBOOKS, "Repair a lookup table"))
+        self.migrate(shards, REPAIR_SQL)
 
         self.migrate(shards, refer)
         self.convert(*shards)

@@ -13,7 +13,15 @@ from orm_support import class_scope
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import block, commands, output_pattern, section, span
-from shard_pages import GUIDE, LOCAL_SEQUENCE, REFERENCE, RENUMBERING_COMMANDS, RENUMBERING_SQL, RUNBOOKS
+from shard_pages import (
+    GUIDE,
+    LOCAL_SEQUENCE,
+    REFERENCE,
+    RENUMBERING_COMMANDS,
+    RENUMBERING_SQL,
+    RUNBOOKS,
+    with_generated_statements,
+)
 from shards import INSERT
 
 Printed = namedtuple("Printed", "output screen")
@@ -241,7 +249,12 @@ class Recipes(Pages):
                 self.sql(f"SET highwater.guard = off; ALTER TABLE photos ALTER id {mistake}", ["shard2"])
                 self.assertIn("#repair-a-key", self.shell(CHECK, code=10).screen)
 
-                self.sql(block(RUNBOOKS, "Repair a key"), ["shard2"])
+                with self.server.connect("app", "shard2") as session:
+                    for statement in block(RUNBOOKS, "Repair a key").splitlines():
+                        session.execute(statement)
+                    # A pool would pass this session on, so its guard must be on again.
+                    with self.assertRaises(errors.DependentObjectsStillExist):
+                        session.execute("ALTER TABLE photos ALTER id DROP DEFAULT")
                 self.follow(GUIDE, "Convert new tables")
 
                 self.assert_shared(self.sql(INSERT))
@@ -356,9 +369,8 @@ class NativeRecipes(Pages):
             "CREATE TABLE likes (photo_id bigint REFERENCES photos INITIALLY DEFERRED); INSERT INTO likes VALUES (5000)"
         )
         self.shell(f"{CONVERT} --native")
-        unlock, lock = (span(RUNBOOKS, f"ALTER TABLE photos ALTER id SET GENERATED {it}") for it in ("BY", "ALWAYS"))
         self.renumber(code=3)
-        self.renumber(RENUMBERING_SQL.replace("BEGIN;", f"BEGIN; {unlock}").replace("COMMIT;", f"{lock} COMMIT;"))
+        self.renumber(with_generated_statements(RENUMBERING_SQL))
         dump = f"{span(RUNBOOKS, 'pg_dump --data-only')} -t photos shard1 | psql -X1 -v ON_ERROR_STOP=1 shard2"
         self.assertIn("setval", self.shell(dump, code=3).screen)
 

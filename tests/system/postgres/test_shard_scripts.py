@@ -14,7 +14,7 @@ from nodes import Case, Node, cli, wait_until
 from postgres import Postgres, programs
 from psycopg import errors
 from pages import commands, output_pattern
-from shard_pages import LOCAL_SEQUENCE, RENUMBERING_COMMANDS, RENUMBERING_SQL
+from shard_pages import LOCAL_SEQUENCE, RENUMBERING_COMMANDS, RENUMBERING_SQL, renumbering_of_all_columns
 from shards import INSERT, SCRIPT, value
 from tools import ROOT, run
 
@@ -325,18 +325,15 @@ class Conversion(Scripts):
         self.assert_shared(self.insert())
 
     def test_renumbering_covers_two_references_in_one_row_and_a_reference_to_the_same_table(self):
-        more = """ALTER TABLE photos ADD original bigint REFERENCES photos;
-            CREATE TABLE likes (photo_id bigint REFERENCES photos, thumbnail bigint);
-            INSERT INTO photos (original) VALUES (NULL), (1); INSERT INTO likes VALUES (1, 2)"""
+        more = """ALTER TABLE photos ADD original_id bigint REFERENCES photos;
+            CREATE TABLE likes (photo_id bigint REFERENCES photos, thumbnail_id bigint);
+            INSERT INTO photos (original_id) VALUES (NULL), (1); INSERT INTO likes VALUES (1, 2)"""
         self.create_tables(more=more)
         self.convert()
-        recipe = RENUMBERING_SQL
-        recipe = recipe.replace("SET photo_id =", "SET thumbnail = photo_key(thumbnail), photo_id =")
-        recipe = recipe.replace("SET id =", "SET original = photo_key(original), id =")
 
-        self.renumber(*self.shards, recipe)
+        self.renumber(*self.shards, renumbering_of_all_columns())
 
-        ((copy, original),) = self.shards[1].run("SELECT id, original FROM photos WHERE original IS NOT NULL")
+        ((copy, original),) = self.shards[1].run("SELECT id, original_id FROM photos WHERE original_id IS NOT NULL")
         self.assertEqual(self.shards[1].run("TABLE likes"), [(original, copy)])
         self.assert_shared([original, copy, *self.insert()])
 
