@@ -28,6 +28,7 @@ tests:
       - {series: 'highwater_build_info{job="ids", instance="a", version="1"}', values: '1x300'}
       - {series: 'highwater_build_info{job="ids", instance="b", version="1"}', values: '1x300'}
       - {series: 'highwater_certificate_expiry_timestamp_seconds{job="ids", instance="a", port="api"}', values: '10000000x300'}
+      - {series: 'highwater_tokens_expiring{job="ids", instance="a"}', values: '0x300'}
     alert_rule_test:
       - {eval_time: 2h, alertname: HighwaterNoLeader}
       - {eval_time: 2h, alertname: HighwaterNodeDown}
@@ -45,6 +46,7 @@ tests:
       - {eval_time: 2h, alertname: HighwaterStateDiffers}
       - {eval_time: 2h, alertname: HighwaterVersionSkew}
       - {eval_time: 2h, alertname: HighwaterCertificateEnds}
+      - {eval_time: 2h, alertname: HighwaterTokenExpiring}
 
   - name: only a lasting host problem alerts
     interval: 1m
@@ -196,6 +198,34 @@ tests:
       - {series: 'highwater_certificate_authority_expiry_timestamp_seconds{job="ids", instance="a", port="api"}', values: '3000000x20'}
     promql_expr_test:
       - {expr: 'count by (port) (ALERTS{alertname="HighwaterCertificateEnds", alertstate="firing"})', eval_time: 15m, exp_samples: [{labels: '{port="peer"}', value: 1}]}
+
+  - name: expiring tokens raise one warning per job after 10 minutes, until the last one is rotated
+    interval: 1m
+    input_series:
+      - {series: 'highwater_tokens_expiring{job="ids", instance="a"}', values: '2x14 1x4 0x5'}
+      - {series: 'highwater_tokens_expiring{job="ids", instance="b"}', values: '2x14 1x4 0x5'}
+      - {series: 'highwater_tokens_expiring{job="other", instance="x"}', values: '0x25'}
+    alert_rule_test:
+      - {eval_time: 9m30s, alertname: HighwaterTokenExpiring}
+      - eval_time: 10m
+        alertname: HighwaterTokenExpiring
+        exp_alerts: &expiring
+          - exp_labels: {severity: warning, job: ids}
+            exp_annotations:
+              summary: A token that is in use in ids expires soon or has expired
+              runbook_url: docs/operate/alerts.md#highwatertokenexpiring
+      - {eval_time: 19m, alertname: HighwaterTokenExpiring, exp_alerts: *expiring}
+      - {eval_time: 20m, alertname: HighwaterTokenExpiring}
+
+  # Node c is partitioned, and has not learned of the token's use.
+  - name: neither a rolling restart nor a node that is behind resolves the warning for a token
+    interval: 1m
+    input_series:
+      - {series: 'highwater_tokens_expiring{job="ids", instance="a"}', values: '1x11 stale 1x7'}
+      - {series: 'highwater_tokens_expiring{job="ids", instance="b"}', values: '1x13 stale 1x5'}
+      - {series: 'highwater_tokens_expiring{job="ids", instance="c"}', values: '0x20'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: HighwaterTokenExpiring, exp_alerts: *expiring}
 
   - name: a restore is pending for more than an hour
     interval: 1m

@@ -287,6 +287,14 @@ groups:
             A certificate on {{ $labels.instance }} or its CA
             {{ if gt $value 0.0 }}expires in {{ $value | humanizeDuration }}{{ else }}has expired{{ end }}
           runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatercertificateends'
+      - alert: HighwaterTokenExpiring
+        # Every node counts the same tokens, but can learn of a use later than the others.
+        expr: max by (job) (highwater_tokens_expiring) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A token that is in use in {{ $labels.job }} expires soon or has expired"
+          runbook_url: '{{ or $externalLabels.runbook_base "docs" }}/operate/alerts.md#highwatertokenexpiring'
       - alert: HighwaterBackupOverdue
         # Fires 26 hours after the last backup: 2 hours here and 1 day in `for`, which also gives a
         # new cluster 1 day for its first backup. A restart resets a node's gauge to 0, so the rule

@@ -21,9 +21,10 @@ const ALERTS: &str = include_str!("../../../cluster/deploy/prometheus/alerts.yml
 const DASHBOARD: &str = include_str!("../../../cluster/deploy/grafana/highwater.json");
 
 /// Thresholds that a short test of one correct build cannot reach: 5,000 entries of lag, two
-/// versions, a diverged replica, a halt, a wrong clock and a mark from minutes ago.
-/// `alerts.test.yml` checks the real values.
-const LOWERED_THRESHOLDS: [(&str, &str); 7] = [
+/// versions, a diverged replica, a halt, a wrong clock, a mark from minutes ago and a token from
+/// days ago. `alerts.test.yml` checks the real values.
+const LOWERED_THRESHOLDS: [(&str, &str); 8] = [
+    ("tokens_expiring) > 0", "tokens_expiring) >= 0"),
     ("halted == 1", "halted >= 0"),
     ("offset_seconds) > 0.5", "offset_seconds) >= 0"),
     ("lower offset 45s", "lower offset 5s"),
