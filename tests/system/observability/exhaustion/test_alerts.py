@@ -1,6 +1,7 @@
 """Checks when the exhaustion alerts fire for each use of a counter. promtool evaluates the shipped rules. Times are in minutes."""
 
 import json
+import re
 import subprocess
 import tempfile
 import unittest
@@ -10,7 +11,9 @@ from typing import Callable
 
 from model import SAMPLE_MINUTES, Cluster, scrape
 
-RULES = Path(__file__).resolve().parents[4] / "cluster/deploy/prometheus/alerts.yml"
+ROOT = Path(__file__).resolve().parents[4]
+RULES = ROOT / "cluster/deploy/prometheus/alerts.yml"
+RUNBOOKS = ROOT / "docs/operate/alerts.md"
 PAGE = "HighwaterSequenceEnds"
 WARNING = "HighwaterSequenceNearEnd"
 
@@ -151,7 +154,9 @@ def promtool_test(series, uses):
 
 class ExhaustionAlerts(unittest.TestCase):
     def check(self, cluster, uses):
-        test = promtool_test(scrape(cluster, uses, END), uses)
+        self.run_promtool(promtool_test(scrape(cluster, uses, END), uses))
+
+    def run_promtool(self, test):
         with tempfile.TemporaryDirectory() as directory:
             file = Path(directory, "test.yml")
             file.write_text(json.dumps({"rule_files": [str(RULES)], "evaluation_interval": "1m", "tests": [test]}))
@@ -224,6 +229,20 @@ class ExhaustionAlerts(unittest.TestCase):
     def test_restart_ends_no_page_that_has_just_begun(self):
         uses = [Use("steady-27h", steady(27 * HOUR), [silent(PAGE, last=190), fires(PAGE, 220, 400)])]
         self.check(Cluster(nodes="a", down=[("a", [225])]), uses)
+
+    def test_runbook_queries_return_the_demand_and_the_time_left(self):
+        # This load takes 10 ids per second, and leaves ids for 10 days at the end of the test.
+        end = 25 * HOUR
+        leases = load(600 * end, at=1, minutes=end)
+        uses = [Use("steady", leases, [silent(PAGE, last=end)], max_value=600 * (end + 10 * DAY))]
+        test = promtool_test(scrape(Cluster(), uses, end), uses)
+        queries = re.findall(r"\| `(job_sequence:.+)` \|", RUNBOOKS.read_text())
+        values = [10, 10, 240]
+        self.assertEqual(len(queries), len(values))
+        for query, value in zip(queries, values):
+            expected = [{"labels": '{job="ids", sequence="steady"}', "value": value}]
+            test["promql_expr_test"].append({"expr": f"round({query})", "eval_time": f"{end}m", "exp_samples": expected})
+        self.run_promtool(test)
 
     def test_new_prometheus_does_not_extrapolate_its_first_minutes(self):
         harmless = [silent(PAGE, last=450), silent(WARNING, last=450)]
