@@ -17,7 +17,7 @@ import (
 )
 
 // Version is the release of this module.
-const Version = "0.14.1"
+const Version = "0.14.2"
 
 // Client is a client of one cluster. It is safe for concurrent use.
 type Client struct {

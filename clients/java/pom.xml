@@ -5,7 +5,7 @@
 
   <groupId>highwater</groupId>
   <artifactId>highwater-client</artifactId>
-  <version>0.14.1</version>
+  <version>0.14.2</version>
   <name>Highwater client</name>
   <description>Leases ranges of unique, ordered ids from a Highwater cluster and serves them from memory.</description>
   <licenses>

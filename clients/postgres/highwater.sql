@@ -19,7 +19,7 @@
 DO $script$
 DECLARE
     callers_path CONSTANT text := pg_catalog.current_setting('search_path');
-    this_release CONSTANT pg_catalog.text := '0.14.1';
+    this_release CONSTANT pg_catalog.text := '0.14.2';
     is_converting boolean;
     buffer_name pg_catalog.text;
     new_object pg_catalog.text;
