@@ -137,7 +137,7 @@ pub(super) enum CliError {
         join_ids(nodes)
     )]
     SharedAddress { address: Address, nodes: Vec<u64> },
-    /// `reset --backup` has reset the directory, but cannot read the data that it has set aside.
+    /// `reset --backup` has reset the directory, but the data that it has set aside is lost.
     #[error("the directory is reset, but no backup was written")]
     ResetWithoutBackup { source: Box<Self> },
     /// The error code does not exist.

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::backup;
 use crate::cli::confirmation;
-use crate::cli::diagnostic::Diagnostic;
+use crate::cli::diagnostic::{Diagnostic, hints, one_line};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output};
 
@@ -24,10 +24,10 @@ The node keeps its configuration. It joins the nodes in its cluster file or
 
 On a terminal, the command asks for confirmation.
 
-Exit codes: 0 reset, 10 reset, but the old data is corrupt or unreadable,
-2 you declined, 1 DIR is in use or not writable, or the backup could not be
-written to TMPDIR or to standard output. After exit code 1, fix the cause and
-repeat the command.";
+Exit codes: 0 reset, 10 reset, but the old data is lost (corrupt or missing
+files, or a read error of the disk), 2 you declined, 1 any other failure, such
+as a denied permission. After exit code 1, the old data may be intact, so fix
+the cause and repeat the command.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -83,10 +83,16 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
 fn write_backup(copy: &Path, output: &Output) -> Result<(), CliError> {
     let written = backup::write_stdout(backup::Source::Directory(copy), output);
     written.map_err(|error| match error {
-        CliError::Inspect(ref cause) if cause.is_fault_of_data() => CliError::ResetWithoutBackup {
+        CliError::Inspect(ref cause) if cause.shows_lost_data() => CliError::ResetWithoutBackup {
             source: Box::new(error),
         },
         // The data may be intact, so a restore must not continue without it.
+        CliError::Inspect(_) => CliError::AfterChange {
+            diagnostic: Diagnostic::new("the directory is reset, but no backup was written")
+                .because(one_line(&error))
+                .hint(hints::for_unread_data(copy)),
+            cause: Box::new(error),
+        },
         _ => error,
     })
 }

@@ -1,6 +1,8 @@
 //! The exit codes of `highwater reset --backup`, by which a script continues a restore or stops,
 //! and the other commands that open a temporary copy of a database.
 
+mod unreadable_data;
+
 use std::fs;
 use std::path::PathBuf;
 
@@ -9,9 +11,11 @@ use highwater_common::isolation::isolated_command;
 use rustix::io::Errno;
 use tempfile::TempDir;
 
+use super::startup_errors::without_capabilities;
 use crate::support::cli::highwater;
 use crate::support::command::{BINARY, output_of};
 use crate::support::examples::{examples, read_section};
+use crate::support::manual::read_page;
 use crate::support::node::{Node, populated_data_dir, serve_args, wait_until_ready};
 
 const RESET: &str = "highwater reset --data-dir data --backup >backup";
@@ -41,13 +45,15 @@ impl Site {
         self.directory.path().join(name)
     }
 
-    /// Runs a script, asserts its exit code, and returns its standard error.
+    /// Runs a script, asserts its exit code, and returns its standard error. File permissions apply
+    /// to `highwater` even if the tests run as root.
     #[track_caller]
     fn sh(&self, script: &str, exit: i32) -> String {
         let mut command = isolated_command("bash");
+        let wrapper = without_capabilities().join(" ");
         command.args([
             "-c",
-            &format!("highwater() {{ \"$hw\" \"$@\"; }}\n{script}"),
+            &format!("highwater() {{ {wrapper} \"$hw\" \"$@\"; }}\n{script}"),
         ]);
         command.env("hw", BINARY).env("faults", &self.library);
         command.envs([self.disk.variable()]);
@@ -84,13 +90,24 @@ impl Site {
         self.disk.plant(fault).unwrap();
     }
 
+    /// Follows the manual's last resort for the data that `error` names.
+    fn continue_without_data(&self, error: &str) {
+        assert!(error.contains("recovery.md#unreadable-data"), "{error}");
+        let (_, rest) = error.split_once("the data in ").unwrap();
+        let (data, _) = rest.split_once(' ').unwrap();
+        let page = read_page("docs/reference/recovery.md");
+        let (_, section) = page.split_once("# Unreadable data\n").unwrap();
+        let rename = examples(section).remove(0).command;
+        self.sh(&format!("DATA={data}\n{rename}"), 0);
+    }
+
     fn has_backup(&self) -> bool {
         fs::metadata(self.path("backup")).unwrap().len() > 0
     }
 }
 
 #[tokio::test]
-async fn only_a_directory_that_is_reset_and_unreadable_gives_exit_code_10() {
+async fn only_a_directory_that_is_reset_and_has_lost_its_data_gives_exit_code_10() {
     let site = Site::new().await;
     let node = Node::start(&site.path("log"), serve_args(&site.path("data")));
     wait_until_ready(&site.path("data")).await;
@@ -204,10 +221,9 @@ async fn copy_that_does_not_open_in_time_gives_exit_code_1() {
     let error = site.sh(&format!("{FAULTY} {RESET}"), 1);
 
     assert!(error.contains("did not open within"), "{error}");
-    // The linked section has a last resort for a database that never opens.
-    assert!(error.contains("recovery.md#the-temporary-copy"), "{error}");
-    site.sh("mv data/reset/1/sled data/reset/1/sled.corrupt", 0);
-    site.sh(&format!("{FAULTY} {RESET}"), 10);
+    site.continue_without_data(&error);
+    site.sh(&format!("{FAULTY} {RESET}"), 0);
+    assert!(!site.has_backup());
 }
 
 #[tokio::test]

@@ -86,7 +86,7 @@ health        | store::health store::probe           | below error disk io_hook 
 snapshot      | store::snapshot                      | below bytes error disk snapshot_file log
 state_machine | store::state_machine                 | below error snapshot_file log snapshot
 recovery      | store::recovery store::init          | below bytes error disk io_hook db snapshot_file log state_machine
-inspect       | store::inspect                       | below error disk io_hook db snapshot_file log recovery
+inspect       | store::inspect                       | below bytes error disk io_hook db snapshot_file log recovery
 backup        | store::backup                        | below bytes error disk io_hook db snapshot_file log state_machine recovery inspect
 above         | store consensus batcher service frontend node offline fuzzing | below bytes error disk io_hook db health snapshot_file watch log snapshot state_machine recovery inspect backup
 ";

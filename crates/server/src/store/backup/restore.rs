@@ -17,14 +17,14 @@ use tokio::sync::oneshot;
 
 use super::Backup;
 use super::raise::{RaiseError, RaisePolicy};
-use super::set_aside::{check_set_aside_marks, read_set_aside};
+use super::set_aside::{check_not_outdated, check_set_aside_marks};
 use crate::formats::{LogIdFormat, VoteFormat};
 use crate::store::db::{Database, MetaKey, WriteBatch};
 use crate::store::disk::bootstrap_state::BootstrapState;
 use crate::store::disk::data_dir::DataDir;
 use crate::store::disk::identity::{self, FormationRecord, Identity, StoreState};
 use crate::store::disk::names::{IDENTITY_NAME, REMOVED_NAME};
-use crate::store::disk::reset::{latest_started_copy, was_reset};
+use crate::store::disk::reset::was_reset;
 use crate::store::disk::{directory, durable_file};
 use crate::store::error::StoreError;
 use crate::store::inspect::InspectError;
@@ -83,7 +83,12 @@ pub enum RestoreError {
     },
     /// The marks that were set aside cannot be read, although they may be intact.
     #[error("cannot check the marks that reset has set aside")]
-    Unchecked(#[source] InspectError),
+    Unchecked {
+        /// The data that was set aside.
+        path: PathBuf,
+        /// The failure to read it.
+        source: Box<InspectError>,
+    },
     /// The marks cannot be raised as instructed.
     #[error(transparent)]
     Raise(#[from] RaiseError),
@@ -117,13 +122,7 @@ pub fn restore(
     let mut table = raise.apply(&backup.table.restored(epoch))?;
     let _lock = directory::create_and_lock(path)?;
     clear_if_empty(path)?;
-    // Restoring one backup twice would grant the same ids twice (uniqueness, I1).
-    if let Some(path) = latest_started_copy(path)
-        && let Some(found) = read_set_aside(&path)?
-        && backup_epoch < found.table.header().epoch
-    {
-        return Err(RestoreError::Outdated { path });
-    }
+    check_not_outdated(path, backup_epoch)?;
     check_set_aside_marks(path, backup.cluster, &table, raise.now_ms)?;
 
     let incarnation = Incarnation::generate();

@@ -53,6 +53,17 @@ pub(crate) fn check_not_set_aside(path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
+/// Returns false only if the file is known to be absent. [`Path::exists`] would also hide the files
+/// in a directory that this user cannot access.
+pub(super) fn may_exist(path: &Path) -> bool {
+    fs::metadata(path).err().is_none_or(|error| {
+        !matches!(
+            error.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+        )
+    })
+}
+
 fn open(path: &Path) -> Result<File, StoreError> {
     File::open(path).map_err(StoreError::io("open the data directory", path))
 }

@@ -15,11 +15,11 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::durable_file;
 use super::frame::{self, FrameError};
 use super::names::{
     DATABASE_NAME, IDENTITY_NAME, RESET_IDENTITY_NAME, SNAPSHOTS_NAME, SUPERBLOCK_NAME,
 };
+use super::{directory, durable_file};
 use crate::codec;
 use crate::store::error::StoreError;
 use crate::types::{ClusterId, Incarnation, Member, NodeId};
@@ -100,11 +100,11 @@ pub(crate) fn read(path: &Path) -> Result<Option<(Identity, StoreState)>, StoreE
     Ok(Some((identity, store)))
 }
 
-/// Returns whether any part of a store exists.
+/// Returns whether any part of a store may exist.
 pub(crate) fn has_store(path: &Path) -> bool {
     [SUPERBLOCK_NAME, DATABASE_NAME, SNAPSHOTS_NAME]
         .iter()
-        .any(|name| path.join(name).exists())
+        .any(|name| directory::may_exist(&path.join(name)))
 }
 
 /// Generates and durably writes the identity of a new directory.

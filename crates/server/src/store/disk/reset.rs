@@ -18,7 +18,6 @@ use super::names::{
 use super::removal::{ignore_missing, move_files};
 use super::{directory, durable_file, identity, permissions};
 use crate::store::error::StoreError;
-use crate::types::ClusterId;
 
 /// Sets aside the data in a directory, which is created if needed. Returns the latest copy that
 /// holds a store, which may come from an earlier reset.
@@ -57,35 +56,19 @@ fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
         durable_file::publish(&pending, &copies.join(last.saturating_add(1).to_string()))?;
     }
     durable_file::create_directory(&copies)?;
-    latest_copy(path, identity::has_store)
+    let mut copies = latest_first(path)?.into_iter();
+    Ok(copies.find(|copy| identity::has_store(copy)))
 }
 
-/// Returns the latest copy from which a node may have granted ids.
-pub(crate) fn latest_started_copy(path: &Path) -> Option<PathBuf> {
-    let has_served = |copy: &Path| {
-        let state = BootstrapState::read(copy).ok().flatten();
-        copy.join(READY_NAME).exists() && !state.is_some_and(BootstrapState::is_unused_restore)
-    };
-    latest_copy(path, has_served).ok()?
+/// Returns whether a node may have granted ids from this copy.
+pub(crate) fn may_have_served(copy: &Path) -> bool {
+    let state = BootstrapState::read(copy).ok().flatten();
+    directory::may_exist(&copy.join(READY_NAME))
+        && !state.is_some_and(BootstrapState::is_unused_restore)
 }
 
-/// Returns the copies whose identity file names this cluster, the latest first.
-pub(crate) fn copies_of_cluster(path: &Path, cluster: ClusterId) -> Vec<PathBuf> {
-    let cluster_of = |copy: &Path| {
-        let (identity, _) = identity::read(copy).ok()??;
-        Some(identity.formation?.cluster)
-    };
-    let mut copies = latest_first(path).unwrap_or_default();
-    copies.retain(|copy| cluster_of(copy) == Some(cluster));
-    copies
-}
-
-fn latest_copy(path: &Path, is_wanted: fn(&Path) -> bool) -> io::Result<Option<PathBuf>> {
-    Ok(latest_first(path)?.into_iter().find(|copy| is_wanted(copy)))
-}
-
-/// Returns the complete copies in a data directory, the latest first.
-fn latest_first(path: &Path) -> io::Result<Vec<PathBuf>> {
+/// Returns the complete copies in a data directory that was reset, the latest first.
+pub(crate) fn latest_first(path: &Path) -> io::Result<Vec<PathBuf>> {
     let copies = path.join(RESET_NAME);
     let numbers = copy_numbers(&copies)?.into_iter().rev();
     Ok(numbers

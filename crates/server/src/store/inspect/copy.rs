@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::InspectError;
+use super::loss::is_wrong_file_type;
 use crate::store::disk::names::DATABASE_NAME;
 use crate::store::disk::permissions;
 use crate::store::error::StoreError;
@@ -50,9 +51,10 @@ impl DatabaseCopy {
     }
 
     /// Attributes an error of the store to the copy or to the data. Returns
-    /// [`InspectError::Store`], with the original's paths, only for a fault of the data.
+    /// [`InspectError::Store`], with the original's paths, only if the copy is not at fault.
     pub(in crate::store) fn attribute(&self, error: StoreError) -> InspectError {
         match error {
+            // The copy has its file types from the original.
             StoreError::Io { path, cause, .. }
                 if path.starts_with(&self.paths.database) && !is_wrong_file_type(&cause) =>
             {
@@ -70,15 +72,6 @@ impl DatabaseCopy {
             },
         }
     }
-}
-
-/// Returns whether a file is in the place of a directory, or the reverse. The copy has that fault
-/// from the original.
-fn is_wrong_file_type(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::IsADirectory | io::ErrorKind::NotADirectory
-    )
 }
 
 fn copy_error(path: &Path) -> impl FnOnce(io::Error) -> InspectError {
@@ -102,8 +95,15 @@ fn copy_tree(from: &Path, to: &Path) -> Result<Vec<File>, InspectError> {
         let copy = to.join(entry.file_name());
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
             files.extend(copy_tree(&path, &copy)?);
-        } else if path.is_file() {
-            files.push(copy_file(&path, &copy)?);
+            continue;
+        }
+        match fs::metadata(&path) {
+            Ok(found) if found.is_file() => files.push(copy_file(&path, &copy)?),
+            // Without the file, the copy would look like a corrupt database.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(StoreError::io("read", &path)(error).into());
+            }
+            _ => {}
         }
     }
     Ok(files)

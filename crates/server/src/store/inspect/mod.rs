@@ -6,6 +6,7 @@
 //! hide the other parts.
 
 mod copy;
+mod loss;
 pub(super) mod report;
 
 use std::fs::{self, File};
@@ -75,15 +76,14 @@ pub enum InspectError {
 }
 
 impl InspectError {
-    /// Returns whether the data itself is missing, corrupt or unreadable. After any other error it
-    /// may be intact, so a restore must not continue without it.
+    /// Returns whether this error shows that the data is lost. After any other error it may be
+    /// intact, so a restore must not continue without it.
     #[must_use]
-    pub fn is_fault_of_data(&self) -> bool {
+    pub fn shows_lost_data(&self) -> bool {
         match self {
-            Self::Copy { .. }
-            | Self::CopyTimeout { .. }
-            | Self::Store(StoreError::Locked { .. }) => false,
-            Self::NotDataDirectory { .. } | Self::Store(_) => true,
+            Self::NotDataDirectory { .. } => true,
+            Self::Store(error) => loss::shows_lost_data(error),
+            Self::Copy { .. } | Self::CopyTimeout { .. } => false,
         }
     }
 }

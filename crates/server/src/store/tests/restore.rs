@@ -207,6 +207,20 @@ async fn salvage_applies_uncommitted_entries() {
 }
 
 #[tokio::test]
+async fn log_at_a_higher_feature_level_is_not_lost_data() {
+    let (guard, mut store) = new_store();
+    let to = FeatureLevel::from_number(FeatureLevel::LATEST.get() + 1).unwrap();
+    let raise = entry_of(1, 0, vec![Command::RaiseLevel { to }]);
+    append(&mut store, vec![raise]).await;
+    close(store).await;
+
+    let error = salvage(guard.path()).unwrap_err();
+
+    assert!(error.to_string().contains("feature level"), "{error}");
+    assert!(!error.shows_lost_data());
+}
+
+#[tokio::test]
 async fn salvage_rejects_empty_or_corrupt_directory() {
     let (guard, mut store) = new_store();
     append_grants(&mut store, 1, 0..3).await;
