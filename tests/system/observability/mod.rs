@@ -3,3 +3,4 @@
 mod exhaustion;
 mod monitoring;
 mod status_page;
+mod token_expiry;

@@ -4,7 +4,7 @@
 use highwater_common::wire::{HealthBody, HealthVerdict};
 
 use super::headroom::{self, Headroom, Overview};
-use super::{Caller, Permission, Service, ServiceError, ServiceHandle, bulk};
+use super::{Caller, Permission, Service, ServiceError, ServiceHandle, TokenUses, bulk, now_ms};
 use crate::consensus::{Consensus, Progress};
 use crate::host;
 use crate::store::DiskState;
@@ -40,6 +40,7 @@ impl ServiceHandle {
         add_store_gauges(&mut gauges, consensus);
         add_clock_gauge(&mut gauges, consensus);
         add_table_gauges(&mut gauges, service);
+        add_token_gauge(&mut gauges, consensus, &self.token_uses());
         add_sequence_gauges(&mut gauges, &overview);
         Ok(self.metrics.encode(&gauges, format))
     }
@@ -216,6 +217,23 @@ fn add_table_gauges(gauges: &mut GaugeSet, service: Option<&Service>) {
         "queue_requests",
         "Requests queued on this node for the next batch",
         service.map(|service| float(service.batcher.waiting())),
+    );
+}
+
+/// Adds a count without the tokens' names, which the scope `read` must not reveal.
+fn add_token_gauge(gauges: &mut GaugeSet, consensus: Option<&Consensus>, uses: &TokenUses) {
+    let now_ms = now_ms();
+    let count = consensus.map(|consensus| {
+        let tokens = consensus.tables().tokens();
+        let expiring = tokens
+            .iter()
+            .filter(|(_, token)| uses.is_expiring(token, now_ms));
+        expiring.count()
+    });
+    gauges.add(
+        "tokens_expiring",
+        "Number of tokens in use whose secret has less than 10% of its lifetime left",
+        count.and_then(|count| u64::try_from(count).ok()).map(float),
     );
 }
 

@@ -21,6 +21,8 @@ const USES_INTERVAL: Duration = Duration::from_secs(5);
 /// A use is replicated only if it is this much later than the last replicated one, so most uses
 /// write nothing.
 const USE_RESOLUTION_MS: u64 = 5 * 60 * 1_000;
+/// The shortest lifetime with which a token can count as expiring.
+const EXPIRING_LIFETIME_MS_MIN: u64 = 7 * 24 * 60 * 60 * 1_000;
 
 /// The result of a token change.
 #[derive(Debug)]
@@ -41,6 +43,31 @@ impl TokenUses {
         let own = token.credentials().map(|credential| credential.id);
         let used = own.filter_map(|id| self.0.iter().find(|(used, _)| *used == id));
         used.copied().max_by_key(|(_, used_ms)| *used_ms)
+    }
+
+    /// Returns the time of the token's last use at any node, as far as this node knows it.
+    pub(crate) fn last_ms(&self, token: &Token) -> Option<u64> {
+        let local_ms = self.last(token).map(|(_, used_ms)| used_ms);
+        token.used_ms.max(local_ms)
+    }
+
+    /// Returns whether the token is in use, and its current secret expires soon or has expired.
+    pub(super) fn is_expiring(&self, token: &Token, now_ms: u64) -> bool {
+        let Some((lifetime_ms, expires_ms)) = token.lifetime_ms().zip(token.credential.expires_ms)
+        else {
+            return false;
+        };
+        // A short-lived token is meant to expire, or a job rotates it shortly before.
+        if lifetime_ms < EXPIRING_LIFETIME_MS_MIN {
+            return false;
+        }
+        let tenth_ms = lifetime_ms / 10;
+        if expires_ms.saturating_sub(now_ms) >= tenth_ms {
+            return false;
+        }
+        // The expiry of a forgotten token harms no client.
+        self.last_ms(token)
+            .is_some_and(|used_ms| now_ms.saturating_sub(used_ms) < tenth_ms)
     }
 }
 
