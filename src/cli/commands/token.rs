@@ -69,9 +69,10 @@ backup and admin. The secret goes to standard output or --out. The cluster
 stores only its hash, so the secret cannot be shown again.
 
 With --secret-file, a repeat changes nothing and exits with 0. The exit code is
-4, and nothing changes, if the token has other scopes or limits, or if a secret
-would outlast --overlap or --expires-in. Another secret also gives 4, unless you
-add --replace.";
+4, and nothing changes, if the token has other scopes or limits, the secret has
+another lifetime, or the previous secret would outlast --overlap. Another secret
+also gives 4, unless you add --replace. If the token has a lifetime, --replace
+needs --expires-in.";
 const LIST_EXAMPLES: &str = "\
 Examples:
   highwater token list
@@ -92,7 +93,8 @@ so a second rotation during an overlap needs --force.
 If the outcome is unknown (exit code 7), the new secret may be in force. The
 command then prints it, or keeps it in a new file next to the --out file.
 With --secret-file, repeat the command instead. A repeat changes nothing, and
-exits with 4 if a secret would outlast --overlap or --expires-in.";
+exits with 4 if the secret's lifetime differs from --expires-in, or the previous
+secret would outlast --overlap.";
 const SEQUENCE_LIMIT_EXAMPLES: &str = "\
 Examples:
   highwater token sequence-limit worker-7
@@ -104,7 +106,8 @@ const REVOKE_EXAMPLES: &str = "\
 Examples:
   highwater token revoke worker-7
 
-After the command returns, the token cannot lease ids or change anything.
+After the command returns, the token cannot lease ids or change anything. If
+the token does not exist, as in a repeat, the exit code is 3.
 
 The cluster forgets a revoked secret, so --secret-file can register it again. If
 such a secret has leaked, rotate the token with --overlap 0s --force instead.";

@@ -1,6 +1,8 @@
 //! Tests `--secret-file` as a deployment tool uses it, and that no secret from a file reaches the
 //! cluster or the output.
 
+mod lifetimes;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
@@ -227,7 +229,9 @@ fn set_date(headers: &mut HeaderMap, unix_seconds: u64) {
 }
 
 /// The fields that nodes before release 0.14 omit.
-const HASHES: &[&str] = &["hash", "former_hash"];
+const HASHES: &[&str] = &["hash", "former_hash", "lifetime_seconds"];
+/// The field that nodes before release 0.14.2 omit.
+const LIFETIME: &[&str] = &["lifetime_seconds"];
 
 const CREATE: &str = "token create web --scope lease:photos --scope read --lease-max 9";
 
@@ -386,8 +390,8 @@ async fn remaining_times_follow_the_clock_of_the_cluster() {
             (declared, "a", 0, false, &["a"]),
             (declared, "b", 0, true, &["a", "b"]),
             (declared, "b", 0, false, &["a", "b"]),
-            (no_times, "b", 0, false, &["a", "b"]),
-            (longer, "b", 0, false, &["a", "b"]),
+            (no_times, "b", 4, false, &["a", "b"]),
+            (longer, "b", 4, false, &["a", "b"]),
             (shorter, "b", 4, false, &["a", "b"]),
             (shorter_overlap, "b", 4, false, &["a", "b"]),
             (create, "b", 4, false, &["a", "b"]),
@@ -425,6 +429,7 @@ async fn suggested_rotation_gives_the_token_the_declared_times() {
         ("--overlap 7d", "--overlap 90m", &["b", NEW]),
         ("--overlap 0s", "--expires-in 36h", &["b", NEW]),
         ("--expires-in 90d", "--expires-in 36h", &["b", NEW]),
+        ("--expires-in 1d", "--expires-in 365d", &["b", NEW]),
         ("--expires-in 0s", "--expires-in 1d", &[NEW]),
     ] {
         let fixture = Fixture::start().await;
@@ -439,6 +444,20 @@ async fn suggested_rotation_gives_the_token_the_declared_times() {
         let repeat = fixture.expect(&format!("{declare} @{NEW}"), 0);
         assert!(repeat.out.contains("(unchanged)"), "{}", repeat.out);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn advice_for_other_scopes_ends_with_the_revocation_of_the_old_token() {
+    let fixture = Fixture::start().await;
+    fixture.expect(&format!("{CREATE} --secret-file @a"), 0);
+    let narrower = "--scope lease:photos --secret-file @b";
+    let error = fixture.expect(&format!("token create web {narrower}"), 4);
+    fixture.expect(&format!("token create web-2 {narrower}"), 0);
+    assert_eq!(fixture.valid(&["a", "b"]), ["a", "b"]);
+
+    assert_eq!(fixture.shell(error.err.rsplit('`').nth(1).unwrap()), 0);
+
+    assert_eq!(fixture.valid(&["a", "b"]), ["b"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

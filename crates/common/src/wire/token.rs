@@ -43,6 +43,10 @@ pub struct TokenBody {
     pub created_at: u64,
     /// The time at which the current secret expires. Null if it never expires.
     pub expires_at: Option<u64>,
+    /// The number of seconds from the registration of the current secret to its expiry. Omitted if
+    /// it never expires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lifetime_seconds: Option<u64>,
     /// The time at which the previous secret expires. Null if the token has not been rotated.
     pub former_expires_at: Option<u64>,
     /// The BLAKE3 hash of the current secret, in hexadecimal. Only `GET /v1/tokens/{name}` returns

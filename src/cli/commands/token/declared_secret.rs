@@ -95,7 +95,13 @@ impl<'a> DeclaredSecret<'a> {
             return self.repeat(token, output);
         }
         match other_secret {
-            OtherSecret::Replace => self.replace(&token, output),
+            OtherSecret::Replace => {
+                // The new secret would keep the lifetime, and a repeat would reject it for that.
+                if self.args.expires_in.is_none() && token.body.lifetime_seconds.is_some() {
+                    self.check_lifetime(&token)?;
+                }
+                self.replace(&token, output)
+            }
             OtherSecret::Reject => Err(self.conflict(
                 "it exists with another secret",
                 "use another name, or add --replace to rotate the token to this secret",
@@ -149,16 +155,21 @@ impl<'a> DeclaredSecret<'a> {
         scopes: &Scopes,
         limits: TokenLimits,
     ) -> Result<(), CliError> {
-        const FIX: &str = "scopes and limits cannot be changed, so create a token with another \
-                           name and secret; `highwater token list --json` shows the current ones";
+        let fix = format!(
+            "scopes and limits cannot be changed, and `highwater token list --json` shows the \
+             current ones; create a token with another name and secret, and deploy it; the old \
+             token stays valid until you then run `highwater token revoke {}{}`",
+            self.name,
+            self.connect.arguments()
+        );
         let includes =
             |all: &Scopes, some: &Scopes| some.iter().all(|scope| all.iter().any(|it| it == scope));
         if !includes(&token.scopes, scopes) || !includes(scopes, &token.scopes) {
             let why = format!("it exists with other scopes ({})", token.scopes);
-            return Err(self.conflict(&why, FIX));
+            return Err(self.conflict(&why, &fix));
         }
         if token.limits != limits {
-            return Err(self.conflict("it exists with other limits", FIX));
+            return Err(self.conflict("it exists with other limits", &fix));
         }
         Ok(())
     }
@@ -166,11 +177,13 @@ impl<'a> DeclaredSecret<'a> {
     /// Fails if the current secret is known to have another lifetime than `--expires-in`.
     fn check_lifetime(&self, token: &DatedToken) -> Result<(), CliError> {
         let body = &token.body;
-        // The cluster does not report when the lifetime of a rotated secret began.
-        if body.expires_at.is_some() && body.former_expires_at.is_some() {
-            return Ok(());
-        }
-        let lifetime = body.expires_at.map(|at| at.saturating_sub(body.created_at));
+        let lifetime = match (body.lifetime_seconds, body.expires_at) {
+            (Some(seconds), _) => Some(seconds),
+            (None, None) => None,
+            // A node before release 0.14.2 shows only the lifetime of a token's first secret.
+            (None, Some(_)) if body.former_expires_at.is_some() => return Ok(()),
+            (None, Some(at)) => Some(at.saturating_sub(body.created_at)),
+        };
         if lifetime == self.args.expires_in_seconds() {
             return Ok(());
         }

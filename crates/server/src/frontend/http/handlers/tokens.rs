@@ -215,13 +215,13 @@ fn find<'a>(tokens: &'a Tokens, name: &TokenName) -> Result<&'a Token, ServiceEr
 
 fn describe(name: &TokenName, token: &Token, uses: &TokenUses) -> TokenBody {
     let seconds = |ms: u64| ms / 1_000;
-    let used_ms = uses.last(token).map(|(_, used_ms)| used_ms);
     TokenBody {
         name: name.clone(),
         scopes: token.scopes.clone(),
         limits: token.limits,
         created_at: seconds(token.made_ms),
         expires_at: token.credential.expires_ms.map(seconds),
+        lifetime_seconds: token.lifetime_ms().map(seconds),
         former_expires_at: token
             .former
             .as_ref()
@@ -229,7 +229,7 @@ fn describe(name: &TokenName, token: &Token, uses: &TokenUses) -> TokenBody {
             .map(seconds),
         hash: None,
         former_hash: None,
-        last_used_at: token.used_ms.max(used_ms).map(seconds),
+        last_used_at: uses.last_ms(token).map(seconds),
         unconfirmed: Vec::new(),
     }
 }
