@@ -15,7 +15,9 @@ use highwater::RangeCount;
 use highwater::chaos::{ClaimedPort, ClusterSize, LocalCluster};
 use highwater::client::Client;
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
 use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::hosts::block;
@@ -138,6 +140,29 @@ async fn discovered(directory: &Path, url: &str) -> [String; 2] {
     [rust.join(" "), python]
 }
 
+// Token commands measure overlaps and lifetimes with this header.
+#[tokio::test]
+#[ignore = "needs nginx and HAProxy: run scripts/test-release"]
+async fn proxies_forward_the_date_of_the_node() {
+    const DATE: &str = "Tue, 01 Jan 2019 00:00:00 GMT";
+    let directory = tempfile::tempdir().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let nodes = [format!("http://{}", listener.local_addr().unwrap())];
+    let node = axum::Router::new().fallback(async || [("date", DATE)]);
+    let mut tasks = JoinSet::new();
+    tasks.spawn(async move { axum::serve(listener, node).await.unwrap() });
+    let nginx = Proxy::nginx(directory.path(), &nodes).await;
+    let haproxy = Proxy::haproxy(directory.path(), &nodes).await;
+
+    for url in [nginx.url(), haproxy.url()] {
+        let request = http_client().get(format!("{url}/v1/tokens/web"));
+        let response = request.send().await.unwrap();
+
+        let dates = Vec::from_iter(response.headers().get_all("date"));
+        assert_eq!(dates, [DATE], "{url}");
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs nginx and HAProxy: run scripts/test-release"]
 async fn every_client_works_under_a_path_prefix() {
@@ -218,7 +243,7 @@ async fn serve_status(status: Value, upstream: SocketAddr) -> (String, impl Futu
             get(move || async move { status.to_string() }),
         )
         .route(LEASES, post(lease));
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     (url, async { axum::serve(listener, routes).await.unwrap() })
 }
@@ -232,7 +257,7 @@ async fn lease_without_a_response_times_out_and_is_not_sent_again() {
         std::future::pending::<()>()
     };
     let routes = axum::Router::new().route("/readyz", axum::routing::get("ok"));
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let nodes = [format!("http://{}", listener.local_addr().unwrap())];
     let directory = tempfile::tempdir().unwrap();
     let lease = async |proxy: Proxy| {
