@@ -93,6 +93,8 @@ postgres_tests! {
     convert_fails_once_if_a_new_key_has_a_collision: "test_collisions.NewKeys",
     convert_compares_the_highest_ids_of_a_new_key: "test_collisions.HighestIds",
     runbook_renumbers_a_rebuilt_table: "test_renumbering.RebuiltTable",
+    runbook_renumbers_only_what_it_must: "test_renumbering.OtherData",
+    runbook_repairs_a_lookup_table: "test_renumbering.LookupTable",
     #[ignore = "extends runbook_renumbers_a_rebuilt_table: run scripts/test-release"]
     runbook_renumbers_other_tables_and_more_shards: "test_renumbering.OtherCases",
     #[ignore = "tests a report: run scripts/test-release"]
