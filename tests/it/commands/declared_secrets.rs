@@ -455,7 +455,9 @@ async fn advice_for_other_scopes_ends_with_the_revocation_of_the_old_token() {
     fixture.expect(&format!("token create web-2 {narrower}"), 0);
     assert_eq!(fixture.valid(&["a", "b"]), ["a", "b"]);
 
-    assert_eq!(fixture.shell(error.err.rsplit('`').nth(1).unwrap()), 0);
+    for command in error.err.split('`').skip(1).step_by(2) {
+        assert_eq!(fixture.shell(command), 0);
+    }
 
     assert_eq!(fixture.valid(&["a", "b"]), ["b"]);
 }

@@ -32,6 +32,15 @@ impl DatedToken {
         seconds_until(self.body.former_expires_at?, self.now)
     }
 
+    /// Returns the current secret's whole lifetime, or `None` if it never expires or is unknown.
+    pub(super) fn known_lifetime(&self) -> Option<u64> {
+        let body = &self.body;
+        // A node before release 0.14.2 shows only the lifetime of a token's first secret.
+        let first_expiry = body.expires_at.filter(|_| body.former_expires_at.is_none());
+        let first_lifetime = first_expiry.map(|at| at.saturating_sub(body.created_at));
+        body.lifetime_seconds.or(first_lifetime)
+    }
+
     /// Returns the seconds for which the current secret stays valid, or `None` if it never expires.
     pub(super) fn lifetime_left(&self) -> Option<u64> {
         Some(self.body.expires_at?.saturating_sub(self.now))

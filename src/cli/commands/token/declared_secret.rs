@@ -95,13 +95,13 @@ impl<'a> DeclaredSecret<'a> {
             return self.repeat(token, output);
         }
         match other_secret {
-            OtherSecret::Replace => {
-                // The new secret would keep the lifetime, and a repeat would reject it for that.
-                if self.args.expires_in.is_none() && token.body.lifetime_seconds.is_some() {
-                    self.check_lifetime(&token)?;
-                }
-                self.replace(&token, output)
+            // The new secret would keep the lifetime, and a repeat would reject it for that.
+            OtherSecret::Replace
+                if self.args.expires_in.is_none() && token.body.expires_at.is_some() =>
+            {
+                Err(self.conflict("it has a lifetime", &omitted_lifetime_advice(&token)))
             }
+            OtherSecret::Replace => self.replace(&token, output),
             OtherSecret::Reject => Err(self.conflict(
                 "it exists with another secret",
                 "use another name, or add --replace to rotate the token to this secret",
@@ -155,12 +155,13 @@ impl<'a> DeclaredSecret<'a> {
         scopes: &Scopes,
         limits: TokenLimits,
     ) -> Result<(), CliError> {
+        let name = self.name;
+        let connection = self.connect.arguments();
         let fix = format!(
-            "scopes and limits cannot be changed, and `highwater token list --json` shows the \
-             current ones; create a token with another name and secret, and deploy it; the old \
-             token stays valid until you then run `highwater token revoke {}{}`",
-            self.name,
-            self.connect.arguments()
+            "scopes and limits cannot be changed, and `highwater token show {name} \
+             --json{connection}` shows the current ones; create a token with another name and \
+             secret, and deploy it; the old token stays valid until you then run `highwater token \
+             revoke {name}{connection}`"
         );
         let includes =
             |all: &Scopes, some: &Scopes| some.iter().all(|scope| all.iter().any(|it| it == scope));
@@ -176,21 +177,17 @@ impl<'a> DeclaredSecret<'a> {
 
     /// Fails if the current secret is known to have another lifetime than `--expires-in`.
     fn check_lifetime(&self, token: &DatedToken) -> Result<(), CliError> {
-        let body = &token.body;
-        let lifetime = match (body.lifetime_seconds, body.expires_at) {
-            (Some(seconds), _) => Some(seconds),
-            (None, None) => None,
-            // A node before release 0.14.2 shows only the lifetime of a token's first secret.
-            (None, Some(_)) if body.former_expires_at.is_some() => return Ok(()),
-            (None, Some(at)) => Some(at.saturating_sub(body.created_at)),
-        };
+        let lifetime = token.known_lifetime();
+        if lifetime.is_none() && token.body.expires_at.is_some() {
+            return Ok(());
+        }
         if lifetime == self.args.expires_in_seconds() {
             return Ok(());
         }
         let lifetime = lifetime.map_or_else(|| "unlimited".to_owned(), exact_duration);
         let fix = match self.args.expires_in {
             Some(_) => self.rotation_advice(token),
-            None => format!("add --expires-in {lifetime}, because no rotation removes a lifetime"),
+            None => omitted_lifetime_advice(token),
         };
         Err(self.conflict(
             &format!("its secret has another lifetime ({lifetime})"),
@@ -303,6 +300,13 @@ impl<'a> DeclaredSecret<'a> {
             diagnostic: what.because(why).hint(fix),
         }
     }
+}
+
+/// Returns the fix for a command without `--expires-in` if the token has a lifetime.
+fn omitted_lifetime_advice(token: &DatedToken) -> String {
+    let lifetime = token.known_lifetime();
+    let lifetime = lifetime.map_or_else(|| "TIME".to_owned(), exact_duration);
+    format!("add --expires-in {lifetime}, because no rotation removes a lifetime")
 }
 
 /// Returns the seconds by which `left` exceeds a declared time, or `None` if they are too many to

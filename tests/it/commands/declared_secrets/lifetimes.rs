@@ -35,8 +35,9 @@ const CASES: &[(&[&str], &str, i32, i32)] = &[
     (ROTATED, "rotate a --expires-in 365d", 4, 0),
     (ROTATED, "create a", 4, 0),
     (INHERITED, "replace a", 4, 0),
-    (LIMITED, "replace b", 4, 0),
-    (ROTATED, "replace c", 4, 0),
+    // Release 0.14.1 accepted these two with any node.
+    (LIMITED, "replace b", 4, 4),
+    (ROTATED, "replace c", 4, 4),
 ];
 
 /// Returns the command line for a subcommand, followed by a secret's file and further options.
