@@ -11,7 +11,6 @@ use highwater_client::{BuildError, ClientError, TrustError};
 use highwater_common::secrets::SecretError;
 use highwater_common::sequence::SequenceName;
 use highwater_history::CheckError;
-use highwater_server::offline::RestoreError;
 
 use super::error::CliError;
 use super::health::with_runbook;
@@ -178,9 +177,6 @@ impl CliError {
             Self::Exists { path } => {
                 Diagnostic::new(format_args!("{} already exists", path.display()))
                     .hint("choose another name, or overwrite it with --force")
-            }
-            Self::Restore(RestoreError::Unchecked { path, .. }) => {
-                with_source(self).hint(hints::for_unread_data(path))
             }
             Self::Read { .. }
             | Self::Open { .. }

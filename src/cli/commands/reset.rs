@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use highwater_server::offline::{InspectError, reset};
+use highwater_server::offline::{InspectError, reset, unread_data_advice};
 use serde_json::json;
 
 use super::backup;
 use crate::cli::confirmation;
-use crate::cli::diagnostic::{Diagnostic, hints, one_line};
+use crate::cli::diagnostic::{Diagnostic, one_line};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Format, Output};
 
@@ -90,7 +90,7 @@ fn write_backup(copy: &Path, output: &Output) -> Result<(), CliError> {
         CliError::Inspect(_) => CliError::AfterChange {
             diagnostic: Diagnostic::new("the directory is reset, but no backup was written")
                 .because(one_line(&error))
-                .hint(hints::for_unread_data(copy)),
+                .hint(unread_data_advice(copy)),
             cause: Box::new(error),
         },
         _ => error,

@@ -1,6 +1,4 @@
-//! Suggests the command or flag that fixes a failure.
-
-use std::path::Path;
+//! Suggests the command or flag that fixes a failed request.
 
 use highwater_client::{ClientError, Setback, SetbackReason};
 use highwater_common::connection::ConnectionFailure;
@@ -35,16 +33,6 @@ pub(in crate::cli) fn for_error(error: &ClientError) -> String {
         .problem()
         .is_some_and(|it| it.hint == hint::CHECK_QUORUM);
     with_runbook(&fix, has_no_leader.then_some(QUORUM_RUNBOOK))
-}
-
-/// Returns the advice for data that `reset` has set aside in `path`, and that cannot be read
-/// although it may be intact.
-pub(in crate::cli) fn for_unread_data(path: &Path) -> String {
-    let fix = format!(
-        "the data in {} may be intact, so fix the cause and repeat the command",
-        path.display()
-    );
-    with_runbook(&fix, Some("docs/reference/recovery.md#unreadable-data"))
 }
 
 /// Returns the fix for a failed attempt at one node.

@@ -222,8 +222,7 @@ async fn copy_that_does_not_open_in_time_gives_exit_code_1() {
 
     assert!(error.contains("did not open within"), "{error}");
     site.continue_without_data(&error);
-    site.sh(&format!("{FAULTY} {RESET}"), 0);
-    assert!(!site.has_backup());
+    site.sh(&format!("{FAULTY} {RESET}"), 10);
 }
 
 #[tokio::test]

@@ -40,8 +40,8 @@ pub enum StoreError {
     /// The data directory, or one of its ancestors, is not a directory.
     #[error("{path} is not a directory; check the path and the mount")]
     NotDirectory { path: PathBuf },
-    /// The data directory, or one of its ancestors, is a dangling symlink. Its disk may not be
-    /// mounted.
+    /// The data directory, one of its ancestors or one of its files is a dangling symlink. Its disk
+    /// may not be mounted.
     #[error(
         "{path} is a symlink to {target}, which does not exist; mount its disk, and create the \
          target only for a new node"

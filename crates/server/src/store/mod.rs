@@ -53,7 +53,7 @@ pub use backup::estimates::LowEstimates;
 pub use backup::raise::{Evidence, RaisePolicy};
 pub use backup::restore::{RestoreError, RestoreSummary, restore};
 pub use backup::salvage::salvage;
-pub use backup::set_aside::check_set_aside_marks;
+pub use backup::set_aside::{check_set_aside_marks, unread_data_advice};
 pub use backup::{Backup, BackupError};
 #[cfg(test)]
 pub(crate) use db::memory::MemoryDisk;

@@ -83,23 +83,63 @@ fn raise_version(file: &Path, frame_bytes_max: usize) {
 }
 
 #[tokio::test]
-async fn data_of_a_newer_version_stops_both_commands_until_the_operator_gives_it_up() {
+async fn data_that_may_be_intact_stops_both_commands_until_the_operator_gives_it_up() {
     let site = restored_site().await;
     let restore = format!("{RESTORE} latest --data-dir data");
-
-    for file in ["data/identity", "data/superblock"] {
-        site.sh("cp -a used data", 0);
+    for file in ["identity", "superblock"] {
+        fs::copy(site.path("used").join(file), site.path(file)).unwrap();
         raise_version(&site.path(file), 4096);
+    }
 
-        let errors = [site.sh(RESET, 1), site.sh(&restore, 1)];
+    for (fault, fix) in [
+        ("cp ../identity .", "run that version"),
+        ("cp ../superblock .", "run that version"),
+        ("chmod 0 identity", "give this node's user access"),
+        ("touch sled/snap.0 && chmod 0 sled/snap.0", "user access"),
+        ("rm -r sled && ln -s ../unmounted sled", "mount its disk"),
+        ("ln -sf ../unmounted sled/db", "mount its disk"),
+        ("ln -sf ../unmounted superblock", "mount its disk"),
+        ("rm -r snapshots && ln -s gone snapshots", "mount its disk"),
+    ] {
+        // The earlier copy must not take the place of the later one.
+        let earlier = format!("cp -a used data && {RESET} && cp -a used/. data");
+        site.sh(&format!("{earlier} && cd data && {fault}"), 0);
+
+        let errors = [RESET, &restore].map(|command| site.sh(&format!("# {fault}\n{command}"), 1));
 
         for error in &errors {
-            assert!(error.contains("run that version"), "{error}");
-            assert!(error.contains("the data in data/reset/1 "), "{error}");
+            assert!(error.contains(fix), "{error}");
+            assert!(error.contains("the data in data/reset/2 "), "{error}");
         }
         site.continue_without_data(&errors[0]);
-        site.sh(&format!("{RESET} && {restore} && rm -r data"), 0);
+        site.sh(RESET, 10);
+        assert!(!site.has_backup(), "{fault}");
+        site.sh(&format!("{restore} && rm -r data"), 0);
     }
+}
+
+#[tokio::test]
+async fn database_behind_a_relative_symlink_is_saved_once_the_link_is_absolute() {
+    let site = restored_site().await;
+    site.sh("mv used data && mv data/sled fast", 0);
+    site.sh("ln -s ../fast data/sled", 0);
+
+    site.sh(RESET, 1);
+
+    site.sh(r#"ln -sfn "$PWD/fast" data/reset/1/sled"#, 0);
+    site.sh(&format!("{RESET} && cmp backup latest"), 0);
+}
+
+#[tokio::test]
+async fn reset_of_the_copy_itself_does_not_hide_its_data() {
+    let site = restored_site().await;
+    site.sh(&format!("mv used data && {RESET}"), 0);
+
+    site.sh("highwater reset --data-dir data/reset/1", 0);
+
+    site.sh(&format!("{RESET} && cmp backup latest"), 0);
+    let error = site.sh(&format!("{RESTORE} old --data-dir data"), 1);
+    assert!(error.contains("may have granted ids"), "{error}");
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use super::Backup;
 use super::raise::{RaiseError, RaisePolicy};
-use super::set_aside::{check_not_outdated, check_set_aside_marks};
+use super::set_aside::{check_not_outdated, check_set_aside_marks, unread_data_advice};
 use crate::formats::{LogIdFormat, VoteFormat};
 use crate::store::db::{Database, MetaKey, WriteBatch};
 use crate::store::disk::bootstrap_state::BootstrapState;
@@ -26,7 +26,7 @@ use crate::store::disk::identity::{self, FormationRecord, Identity, StoreState};
 use crate::store::disk::names::{IDENTITY_NAME, REMOVED_NAME};
 use crate::store::disk::reset::was_reset;
 use crate::store::disk::{directory, durable_file};
-use crate::store::error::StoreError;
+use crate::store::error::{StoreError, error_chain};
 use crate::store::inspect::InspectError;
 use crate::store::io_hook::IoHook;
 use crate::store::log::superblock::{HardState, Owner, Superblock};
@@ -82,12 +82,16 @@ pub enum RestoreError {
         command: String,
     },
     /// The marks that were set aside cannot be read, although they may be intact.
-    #[error("cannot check the marks that reset has set aside")]
+    #[error(
+        "cannot check the marks that reset has set aside: {}; {}",
+        error_chain(cause),
+        unread_data_advice(path)
+    )]
     Unchecked {
         /// The data that was set aside.
         path: PathBuf,
         /// The failure to read it.
-        source: Box<InspectError>,
+        cause: Box<InspectError>,
     },
     /// The marks cannot be raised as instructed.
     #[error(transparent)]

@@ -14,7 +14,8 @@ use tokio::sync::oneshot;
 
 use super::Backup;
 use crate::store::disk::{directory, identity};
-use crate::store::inspect::{InspectError, copy_database};
+use crate::store::error::StoreError;
+use crate::store::inspect::{DatabaseCopy, InspectError, check_is_stopped};
 use crate::store::io_hook::IoHook;
 use crate::store::recovery::{self, Paths, StorePresence, apply_log};
 use crate::store::snapshot::format::State;
@@ -28,11 +29,13 @@ use crate::types::ClusterId;
 /// startup check fails.
 pub fn salvage(path: &Path) -> Result<Backup, InspectError> {
     let taken_ms = last_write_ms(&Paths::of(path));
-    let copy = copy_database(path)?;
-    let attribute = |error| copy.attribute(error);
+    check_is_stopped(path)?;
+    // The operator gives up unreadable data by renaming this file, so it must be read first.
     let Some((identity, store)) = identity::read(path)? else {
         return Err(no_store_error(path));
     };
+    let copy = DatabaseCopy::create(path)?;
+    let attribute = |error| blame_dangling_symlink(copy.attribute(error));
     if recovery::detect_store(&copy.paths, store).map_err(attribute)? == StorePresence::Absent {
         return Err(no_store_error(path));
     }
@@ -50,6 +53,19 @@ pub fn salvage(path: &Path) -> Result<Backup, InspectError> {
     // A node that started in the meantime may have changed the files while they were read.
     directory::check_unused(path)?;
     Ok(to_backup(owner.cluster, taken_ms, state))
+}
+
+/// Reports a file behind a dangling symlink as that link. The file may be intact, because its disk
+/// may not be mounted, or `reset` may have moved a relative link.
+fn blame_dangling_symlink(error: InspectError) -> InspectError {
+    match &error {
+        InspectError::Store(
+            StoreError::SuperblockMissing { path }
+            | StoreError::DatabaseMissing { path }
+            | StoreError::SnapshotMissing { path },
+        ) => directory::dangling_symlink(path).map_or(error, InspectError::Store),
+        _ => error,
+    }
 }
 
 fn to_backup(cluster: ClusterId, taken_ms: u64, state: State) -> Backup {

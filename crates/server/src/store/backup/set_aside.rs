@@ -84,9 +84,19 @@ fn unless_lost<T>(
         }
         Err(error) => Err(RestoreError::Unchecked {
             path: path.to_path_buf(),
-            source: Box::new(error),
+            cause: Box::new(error),
         }),
     }
+}
+
+/// Returns the advice for data that was set aside in `path`, and is unreadable but not lost.
+#[must_use]
+pub fn unread_data_advice(path: &Path) -> String {
+    format!(
+        "the data in {} may be intact, so fix the cause and repeat the same command; see \
+         docs/reference/recovery.md#unreadable-data",
+        path.display()
+    )
 }
 
 /// Returns a command that backs up a copy. It writes to standard output, so that it also works over

@@ -80,21 +80,29 @@ fn lock_error(path: &Path, error: TryLockError) -> StoreError {
 /// Explains a failure to create the directory. Checks whether the nearest existing ancestor is a
 /// dangling symlink or not a directory.
 fn creation_error(path: &Path, error: io::Error) -> StoreError {
-    let nearest = path.ancestors().find_map(|at| {
-        let found = fs::symlink_metadata(at).ok()?;
-        let is_dangling = found.is_symlink() && fs::metadata(at).is_err();
-        Some((at, found, is_dangling))
-    });
-    match nearest {
-        Some((at, _, true)) => StoreError::DanglingSymlink {
-            path: at.to_path_buf(),
-            target: fs::read_link(at).unwrap_or_default(),
-        },
-        Some((at, _, false)) if !at.is_dir() => StoreError::NotDirectory {
+    if let Some(dangling) = dangling_symlink(path) {
+        return dangling;
+    }
+    match nearest_existing(path) {
+        Some(at) if !at.is_dir() => StoreError::NotDirectory {
             path: at.to_path_buf(),
         },
         _ => StoreError::io("create the data directory", path)(error),
     }
+}
+
+/// Returns an error if the path or one of its ancestors is a dangling symlink.
+pub(crate) fn dangling_symlink(path: &Path) -> Option<StoreError> {
+    let link = nearest_existing(path).filter(|at| !at.exists())?;
+    Some(StoreError::DanglingSymlink {
+        path: link.to_path_buf(),
+        target: fs::read_link(link).ok()?,
+    })
+}
+
+/// Returns the path or its nearest ancestor that exists, even if only as a dangling symlink.
+fn nearest_existing(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|at| fs::symlink_metadata(at).is_ok())
 }
 
 /// Checks write access to the store's files before anything is modified, so that the error names

@@ -69,11 +69,17 @@ pub(crate) fn may_have_served(copy: &Path) -> bool {
 
 /// Returns the complete copies in a data directory that was reset, the latest first.
 pub(crate) fn latest_first(path: &Path) -> io::Result<Vec<PathBuf>> {
-    let copies = path.join(RESET_NAME);
-    let numbers = copy_numbers(&copies)?.into_iter().rev();
-    Ok(numbers
-        .map(|number| copies.join(number.to_string()))
-        .collect())
+    let parent = path.join(RESET_NAME);
+    let mut copies = Vec::new();
+    for number in copy_numbers(&parent)?.into_iter().rev() {
+        let copy = parent.join(number.to_string());
+        copies.push(copy.clone());
+        // A reset of the copy itself moves its data one level down.
+        if was_reset(&copy) {
+            copies.extend(latest_first(&copy)?);
+        }
+    }
+    Ok(copies)
 }
 
 /// Returns the numbers of the complete copies, in ascending order.

@@ -33,7 +33,7 @@ pub(in crate::store) struct DatabaseCopy {
 
 impl DatabaseCopy {
     /// Copies the database of a data directory.
-    pub(super) fn create(data_dir: &Path) -> Result<Self, InspectError> {
+    pub(in crate::store) fn create(data_dir: &Path) -> Result<Self, InspectError> {
         let original = data_dir.join(DATABASE_NAME);
         let directory =
             TempDir::with_prefix("highwater-inspect-").map_err(copy_error(&original))?;

@@ -19,7 +19,7 @@ use highwater_common::sync::IgnorePoison as _;
 use openraft::entry::RaftEntry;
 use tokio::sync::oneshot;
 
-use self::copy::DatabaseCopy;
+pub(super) use self::copy::DatabaseCopy;
 use self::report::{
     Inspection, LogView, MarkView, SnapshotView, UnreadablePart, Verdict, entry, file_name,
     identity_view, marks, superblock_view, table_view, vote_view,
@@ -91,7 +91,8 @@ impl InspectError {
 /// Inspects a data directory. Fails if the path is not a data directory, a node is running on it,
 /// or the temporary copy of the database fails.
 pub fn inspect(path: &Path) -> Result<Inspection, InspectError> {
-    let copy = copy_database(path)?;
+    check_is_stopped(path)?;
+    let copy = DatabaseCopy::create(path)?;
     let parts = Arc::new(Mutex::new(Parts::default()));
     let startup_error = run_startup_check(path, &copy.paths, &parts).err();
     if !parts.lock().ignore_poison().database_opened && copy.paths.database.exists() {
@@ -104,11 +105,10 @@ pub fn inspect(path: &Path) -> Result<Inspection, InspectError> {
     Ok(inspection)
 }
 
-/// Copies a stopped node's database to a temporary directory.
-pub(super) fn copy_database(path: &Path) -> Result<DatabaseCopy, InspectError> {
+/// Fails unless the path is a data directory on which no node is running.
+pub(super) fn check_is_stopped(path: &Path) -> Result<(), InspectError> {
     check_is_data_directory(path)?;
-    directory::check_unused(path)?;
-    DatabaseCopy::create(path)
+    Ok(directory::check_unused(path)?)
 }
 
 fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
