@@ -5,7 +5,7 @@ pub use crate::frontend::http::OPENAPI;
 pub use crate::store::{
     AdvanceEstimator, Backup, BackupError, EntryView, Evidence, InitError, InspectError,
     Inspection, LowEstimates, MarkGrowth, MarkView, RaisePolicy, RestoreError, RestoreSummary,
-    Verdict, VoteView, check_set_aside_marks, init, inspect, reset, restore, salvage,
+    UnreadData, Verdict, VoteView, check_set_aside_marks, init, inspect, reset, restore, salvage,
     unread_data_advice, was_reset,
 };
 pub use crate::telemetry::audit::GrantLine;

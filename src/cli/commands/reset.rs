@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use highwater_server::offline::{InspectError, reset, unread_data_advice};
+use highwater_server::offline::{InspectError, UnreadData, reset, unread_data_advice};
 use serde_json::json;
 
 use super::backup;
@@ -81,18 +81,23 @@ pub(in crate::cli) fn run(args: &Args, output: &Output) -> Result<Exit, CliError
 
 /// Writes a backup of the data that was set aside to standard output.
 fn write_backup(copy: &Path, output: &Output) -> Result<(), CliError> {
-    let written = backup::write_stdout(backup::Source::Directory(copy), output);
-    written.map_err(|error| match error {
-        CliError::Inspect(ref cause) if cause.shows_lost_data() => CliError::ResetWithoutBackup {
-            source: Box::new(error),
+    match backup::write_stdout(backup::Source::Directory(copy), output) {
+        Err(CliError::Inspect(error)) => Err(unread_error(copy, error.into())),
+        written => written,
+    }
+}
+
+/// Returns an error whose exit code lets a restore continue only if the data is lost.
+fn unread_error(copy: &Path, data: UnreadData) -> CliError {
+    match data {
+        UnreadData::Lost(cause) => CliError::ResetWithoutBackup {
+            source: Box::new(cause.into()),
         },
-        // The data may be intact, so a restore must not continue without it.
-        CliError::Inspect(_) => CliError::AfterChange {
+        UnreadData::MayBeIntact(cause) => CliError::AfterChange {
             diagnostic: Diagnostic::new("the directory is reset, but no backup was written")
-                .because(one_line(&error))
+                .because(one_line(&cause))
                 .hint(unread_data_advice(copy)),
-            cause: Box::new(error),
+            cause: Box::new(cause.into()),
         },
-        _ => error,
-    })
+    }
 }

@@ -71,7 +71,7 @@ pub(crate) use failure::{FailureReceiver, StoreFailure};
 pub(crate) use health::{Disk, DiskState, DiskWatch};
 pub use init::{InitError, init};
 pub use inspect::report::{EntryView, Inspection, MarkView, Verdict, VoteView};
-pub use inspect::{InspectError, inspect};
+pub use inspect::{InspectError, UnreadData, inspect};
 #[cfg(test)]
 pub(crate) use io_hook::IoHook;
 pub(crate) use log::LogStore;

@@ -119,15 +119,58 @@ async fn data_that_may_be_intact_stops_both_commands_until_the_operator_gives_it
 }
 
 #[tokio::test]
-async fn database_behind_a_relative_symlink_is_saved_once_the_link_is_absolute() {
+async fn data_behind_dangling_symlinks_is_saved_once_they_are_absolute() {
     let site = restored_site().await;
-    site.sh("mv used data && mv data/sled fast", 0);
-    site.sh("ln -s ../fast data/sled", 0);
+    let outdated = format!("{RESTORE} old --data-dir data");
 
-    site.sh(RESET, 1);
+    for files in [
+        "sled",
+        "identity",
+        "sled superblock snapshots",
+        "sled superblock snapshots identity",
+    ] {
+        site.sh("cp -a used data && mkdir disk", 0);
+        site.sh(
+            &format!("for f in {files}; do mv data/$f disk && ln -s ../disk/$f data; done"),
+            0,
+        );
 
-    site.sh(r#"ln -sfn "$PWD/fast" data/reset/1/sled"#, 0);
-    site.sh(&format!("{RESET} && cmp backup latest"), 0);
+        for command in [RESET, &outdated] {
+            let error = site.sh(&format!("# {files}\n{command}"), 1);
+
+            assert!(error.contains("is a symlink"), "{error}");
+        }
+
+        let target = r#""$PWD/disk/$(basename $f .reset)""#;
+        let links = "$(find data -type l)";
+        site.sh(
+            &format!("for f in {links}; do ln -sfn {target} $f; done"),
+            0,
+        );
+        site.sh(&format!("{RESET} && cmp backup latest"), 0);
+        site.sh("rm -r data disk", 0);
+    }
+}
+
+#[tokio::test]
+async fn copy_on_an_unmounted_disk_stops_both_commands() {
+    let site = restored_site().await;
+    let outdated = format!("{RESTORE} old --data-dir data");
+    site.sh(
+        &format!("mv used data && {RESET} && mv data/reset/1 disk"),
+        0,
+    );
+    site.sh(r#"ln -s "$PWD/mounted" data/reset/1"#, 0);
+
+    for command in [RESET, &outdated] {
+        assert!(site.sh(command, 1).contains("mount its disk"));
+    }
+
+    site.sh(
+        &format!("mv disk mounted && {RESET} && cmp backup latest"),
+        0,
+    );
+    assert!(site.sh(&outdated, 1).contains("may have granted ids"));
 }
 
 #[tokio::test]

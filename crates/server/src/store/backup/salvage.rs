@@ -14,7 +14,6 @@ use tokio::sync::oneshot;
 
 use super::Backup;
 use crate::store::disk::{directory, identity};
-use crate::store::error::StoreError;
 use crate::store::inspect::{DatabaseCopy, InspectError, check_is_stopped};
 use crate::store::io_hook::IoHook;
 use crate::store::recovery::{self, Paths, StorePresence, apply_log};
@@ -35,7 +34,7 @@ pub fn salvage(path: &Path) -> Result<Backup, InspectError> {
         return Err(no_store_error(path));
     };
     let copy = DatabaseCopy::create(path)?;
-    let attribute = |error| blame_dangling_symlink(copy.attribute(error));
+    let attribute = |error| copy.attribute(error);
     if recovery::detect_store(&copy.paths, store).map_err(attribute)? == StorePresence::Absent {
         return Err(no_store_error(path));
     }
@@ -53,19 +52,6 @@ pub fn salvage(path: &Path) -> Result<Backup, InspectError> {
     // A node that started in the meantime may have changed the files while they were read.
     directory::check_unused(path)?;
     Ok(to_backup(owner.cluster, taken_ms, state))
-}
-
-/// Reports a file behind a dangling symlink as that link. The file may be intact, because its disk
-/// may not be mounted, or `reset` may have moved a relative link.
-fn blame_dangling_symlink(error: InspectError) -> InspectError {
-    match &error {
-        InspectError::Store(
-            StoreError::SuperblockMissing { path }
-            | StoreError::DatabaseMissing { path }
-            | StoreError::SnapshotMissing { path },
-        ) => directory::dangling_symlink(path).map_or(error, InspectError::Store),
-        _ => error,
-    }
 }
 
 fn to_backup(cluster: ClusterId, taken_ms: u64, state: State) -> Backup {

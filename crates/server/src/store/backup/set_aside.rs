@@ -7,10 +7,8 @@ use highwater_common::shell::quote;
 use super::restore::RestoreError;
 use super::salvage::salvage;
 use crate::store::disk::identity;
-use crate::store::disk::names::RESET_NAME;
 use crate::store::disk::reset::{latest_first, may_have_served, was_reset};
-use crate::store::error::StoreError;
-use crate::store::inspect::InspectError;
+use crate::store::inspect::{InspectError, UnreadData};
 use crate::table::Table;
 use crate::types::ClusterId;
 
@@ -24,7 +22,7 @@ pub fn check_set_aside_marks(
 ) -> Result<(), RestoreError> {
     // After a rollback, the latest copy need not have the highest marks.
     for copy in copies(path)? {
-        if cluster_of(&copy)? != Some(cluster) {
+        if is_of_other_cluster(&copy, cluster) {
             continue;
         }
         let Some(found) = unless_lost(&copy, salvage(&copy))? else {
@@ -58,31 +56,33 @@ fn copies(path: &Path) -> Result<Vec<PathBuf>, RestoreError> {
     if !was_reset(path) {
         return Ok(Vec::new());
     }
-    let parent = path.join(RESET_NAME);
-    let listed = latest_first(path).map_err(StoreError::io("read", &parent));
-    Ok(unless_lost(&parent, listed)?.unwrap_or_default())
+    Ok(unless_lost(path, latest_first(path))?.unwrap_or_default())
 }
 
-/// Returns the cluster that a copy's identity file names.
-fn cluster_of(copy: &Path) -> Result<Option<ClusterId>, RestoreError> {
-    let found = unless_lost(copy, identity::read(copy))?.flatten();
-    Ok(found.and_then(|(identity, _)| Some(identity.formation?.cluster)))
+/// Returns whether a copy's identity file is known not to name this cluster.
+fn is_of_other_cluster(copy: &Path, cluster: ClusterId) -> bool {
+    let Ok(Some((identity, _))) = identity::read(copy) else {
+        return false;
+    };
+    identity
+        .formation
+        .is_none_or(|record| record.cluster != cluster)
 }
 
-/// Returns the result of reading `path`, or `None` if its data is lost. Every read of a check passes
-/// through here, so that no other error skips the check.
+/// Returns the result of reading `path`, or `None` if its data is lost. No other error may skip a
+/// check.
 fn unless_lost<T>(
     path: &Path,
     read: Result<T, impl Into<InspectError>>,
 ) -> Result<Option<T>, RestoreError> {
-    match read.map_err(Into::into) {
+    match read.map_err(|error| UnreadData::from(error.into())) {
         Ok(found) => Ok(Some(found)),
         // A corrupt directory is a common reason for a restore, so it must not prevent one.
-        Err(error) if error.shows_lost_data() => {
+        Err(UnreadData::Lost(error)) => {
             tracing::debug!(path = %path.display(), %error, "skipped lost data");
             Ok(None)
         }
-        Err(error) => Err(RestoreError::Unchecked {
+        Err(UnreadData::MayBeIntact(error)) => Err(RestoreError::Unchecked {
             path: path.to_path_buf(),
             cause: Box::new(error),
         }),

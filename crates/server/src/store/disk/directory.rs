@@ -54,14 +54,13 @@ pub(crate) fn check_not_set_aside(path: &Path) -> Result<(), StoreError> {
 }
 
 /// Returns false only if the file is known to be absent. [`Path::exists`] would also hide the files
-/// in a directory that this user cannot access.
+/// behind a dangling symlink, or in a directory that this user cannot access.
 pub(super) fn may_exist(path: &Path) -> bool {
-    fs::metadata(path).err().is_none_or(|error| {
-        !matches!(
-            error.kind(),
-            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-        )
-    })
+    match fs::metadata(path).map_err(|error| error.kind()) {
+        Err(io::ErrorKind::NotFound) => dangling_symlink(path).is_some(),
+        Err(io::ErrorKind::NotADirectory) => false,
+        Ok(_) | Err(_) => true,
+    }
 }
 
 fn open(path: &Path) -> Result<File, StoreError> {

@@ -30,6 +30,8 @@ const MAGIC: &[u8] = b"HWident\x01";
 /// corruption.
 /// Test: `largest_formation_record_fits_and_oversized_one_is_rejected`.
 const BYTES_MAX: usize = 256 * 1024;
+/// The parts of a store.
+const STORE_NAMES: [&str; 3] = [SUPERBLOCK_NAME, DATABASE_NAME, SNAPSHOTS_NAME];
 
 /// The identity of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,13 +75,14 @@ pub(crate) enum StoreState {
 ///
 /// Fails if the file is unreadable or corrupt, or is missing although a store exists.
 pub(crate) fn read(path: &Path) -> Result<Option<(Identity, StoreState)>, StoreError> {
-    let set_aside = Some(path.join(RESET_IDENTITY_NAME)).filter(|file| file.exists());
+    let set_aside =
+        Some(path.join(RESET_IDENTITY_NAME)).filter(|file| file.exists() || file.is_symlink());
     let file = set_aside.unwrap_or_else(|| path.join(IDENTITY_NAME));
     let bytes = match fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             // Generating a new identity would hand the existing store to a different node.
-            return if has_store(path) {
+            return if has_store(path) || file.is_symlink() {
                 Err(StoreError::IdentityMissing { path: file })
             } else {
                 Ok(None)
@@ -100,9 +103,14 @@ pub(crate) fn read(path: &Path) -> Result<Option<(Identity, StoreState)>, StoreE
     Ok(Some((identity, store)))
 }
 
-/// Returns whether any part of a store may exist.
+/// Returns whether any part of a store exists.
 pub(crate) fn has_store(path: &Path) -> bool {
-    [SUPERBLOCK_NAME, DATABASE_NAME, SNAPSHOTS_NAME]
+    STORE_NAMES.iter().any(|name| path.join(name).exists())
+}
+
+/// Returns false only if every part of a store is known to be absent.
+pub(crate) fn may_have_store(path: &Path) -> bool {
+    STORE_NAMES
         .iter()
         .any(|name| directory::may_exist(&path.join(name)))
 }

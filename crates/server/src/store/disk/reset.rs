@@ -26,7 +26,9 @@ use crate::store::error::StoreError;
 pub fn reset(path: &Path) -> Result<Option<PathBuf>, StoreError> {
     let _lock = directory::create_and_lock(path)?;
     permissions::restrict_data_directory(path);
-    set_aside(path).map_err(StoreError::io("reset", path))
+    set_aside(path).map_err(StoreError::io("reset", path))?;
+    let mut copies = latest_first(path)?.into_iter();
+    Ok(copies.find(|copy| identity::may_have_store(copy)))
 }
 
 /// Returns whether the directory was ever reset.
@@ -35,7 +37,7 @@ pub fn was_reset(path: &Path) -> bool {
     path.join(RESET_NAME).is_dir()
 }
 
-fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
+fn set_aside(path: &Path) -> io::Result<()> {
     let copies = path.join(RESET_NAME);
     let pending = path.join(RESET_PENDING_NAME);
     if !DataDir::is_vacant(path) {
@@ -55,9 +57,7 @@ fn set_aside(path: &Path) -> io::Result<Option<PathBuf>> {
         let last = copy_numbers(&copies)?.pop().unwrap_or(0);
         durable_file::publish(&pending, &copies.join(last.saturating_add(1).to_string()))?;
     }
-    durable_file::create_directory(&copies)?;
-    let mut copies = latest_first(path)?.into_iter();
-    Ok(copies.find(|copy| identity::has_store(copy)))
+    durable_file::create_directory(&copies)
 }
 
 /// Returns whether a node may have granted ids from this copy.
@@ -68,10 +68,11 @@ pub(crate) fn may_have_served(copy: &Path) -> bool {
 }
 
 /// Returns the complete copies in a data directory that was reset, the latest first.
-pub(crate) fn latest_first(path: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn latest_first(path: &Path) -> Result<Vec<PathBuf>, StoreError> {
     let parent = path.join(RESET_NAME);
+    let numbers = copy_numbers(&parent).map_err(StoreError::io("read", &parent))?;
     let mut copies = Vec::new();
-    for number in copy_numbers(&parent)?.into_iter().rev() {
+    for number in numbers.into_iter().rev() {
         let copy = parent.join(number.to_string());
         copies.push(copy.clone());
         // A reset of the copy itself moves its data one level down.

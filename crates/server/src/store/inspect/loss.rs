@@ -1,18 +1,63 @@
 //! Decides whether an error shows that a node's data is lost.
 //!
 //! Invariant: only a listed error counts as a loss. A restore continues without lost data, so it
-//! would repeat the ids that only intact data has recorded (uniqueness, I1). The matches have no
+//! would repeat the ids that only intact data has recorded (uniqueness, I1). The lists have no
 //! wildcard arm, so that each new error needs a decision.
 
 use std::io;
+use std::path::Path;
 
 use rustix::io::Errno;
 
+use super::InspectError;
+use crate::store::disk::directory::dangling_symlink;
 use crate::store::error::StoreError;
 use crate::store::snapshot::error::SnapshotError;
 
+/// The state of a node's data after a failure to read it, with the cause.
+#[derive(Debug)]
+pub enum UnreadData {
+    /// A restore continues without this data.
+    Lost(InspectError),
+    /// A restore must not continue without this data.
+    MayBeIntact(InspectError),
+}
+
+impl From<InspectError> for UnreadData {
+    fn from(error: InspectError) -> Self {
+        // The link's disk may not be mounted, or `reset` may have moved a relative link.
+        if let Some(link) = missing_path(&error).and_then(dangling_symlink) {
+            return Self::MayBeIntact(link.into());
+        }
+        let is_lost = match &error {
+            InspectError::NotDataDirectory { .. } => true,
+            InspectError::Store(error) => shows_lost_data(error),
+            InspectError::Copy { .. } | InspectError::CopyTimeout { .. } => false,
+        };
+        if is_lost {
+            Self::Lost(error)
+        } else {
+            Self::MayBeIntact(error)
+        }
+    }
+}
+
+/// Returns the file or directory that an error reports as missing.
+fn missing_path(error: &InspectError) -> Option<&Path> {
+    match error {
+        InspectError::NotDataDirectory { path, .. }
+        | InspectError::Store(
+            StoreError::IdentityMissing { path }
+            | StoreError::SuperblockMissing { path }
+            | StoreError::DatabaseMissing { path }
+            | StoreError::SnapshotMissing { path },
+        ) => Some(path),
+        _ => None,
+    }
+}
+
 /// Returns whether the files are corrupt, missing or inconsistent, or their device cannot read them.
-pub(super) fn shows_lost_data(error: &StoreError) -> bool {
+fn shows_lost_data(error: &StoreError) -> bool {
     match error {
         StoreError::Io { cause, .. }
         | StoreError::SnapshotCorrupt {

@@ -20,6 +20,7 @@ use openraft::entry::RaftEntry;
 use tokio::sync::oneshot;
 
 pub(super) use self::copy::DatabaseCopy;
+pub use self::loss::UnreadData;
 use self::report::{
     Inspection, LogView, MarkView, SnapshotView, UnreadablePart, Verdict, entry, file_name,
     identity_view, marks, superblock_view, table_view, vote_view,
@@ -75,19 +76,6 @@ pub enum InspectError {
     },
 }
 
-impl InspectError {
-    /// Returns whether this error shows that the data is lost. After any other error it may be
-    /// intact, so a restore must not continue without it.
-    #[must_use]
-    pub fn shows_lost_data(&self) -> bool {
-        match self {
-            Self::NotDataDirectory { .. } => true,
-            Self::Store(error) => loss::shows_lost_data(error),
-            Self::Copy { .. } | Self::CopyTimeout { .. } => false,
-        }
-    }
-}
-
 /// Inspects a data directory. Fails if the path is not a data directory, a node is running on it,
 /// or the temporary copy of the database fails.
 pub fn inspect(path: &Path) -> Result<Inspection, InspectError> {
@@ -126,7 +114,7 @@ fn check_is_data_directory(path: &Path) -> Result<(), InspectError> {
     }
     let mut entries = fs::read_dir(path).map_err(StoreError::io("read", path))?;
     let is_empty = entries.next().is_none();
-    if is_empty || identity::has_store(path) || path.join(IDENTITY_NAME).exists() {
+    if is_empty || identity::may_have_store(path) || path.join(IDENTITY_NAME).exists() {
         return Ok(());
     }
     not_data_directory("it contains only unrelated files")

@@ -11,7 +11,8 @@ use crate::store::backup::Backup;
 use crate::store::error::error_chain;
 use crate::store::state_machine::usage_rate::MarkGrowth;
 use crate::store::{
-    DataDir, InspectError, RaisePolicy, RestoreError, RestoreSummary, Store, restore, salvage,
+    DataDir, InspectError, RaisePolicy, RestoreError, RestoreSummary, Store, UnreadData, restore,
+    salvage,
 };
 use crate::table::{Command, FeatureLevel, Origin};
 use crate::types::{Address, ClusterId, NodeId};
@@ -217,7 +218,7 @@ async fn log_at_a_higher_feature_level_is_not_lost_data() {
     let error = salvage(guard.path()).unwrap_err();
 
     assert!(error.to_string().contains("feature level"), "{error}");
-    assert!(!error.shows_lost_data());
+    assert!(matches!(error.into(), UnreadData::MayBeIntact(_)));
 }
 
 #[tokio::test]
