@@ -12,6 +12,7 @@ pub(super) const STAND_IN: &str = include_str!("../sql/stand_in.sql");
 pub(super) const CONSTRAINTS: &str = include_str!("../sql/constraints.sql");
 pub(super) const COLUMNS: &str = include_str!("../sql/columns.sql");
 pub(super) const COMPARED_COLUMNS: &str = include_str!("../sql/compared_columns.sql");
+pub(super) const IS_INDEXED: &str = include_str!("../sql/is_indexed.sql");
 pub(super) const DEPENDENTS: &str = include_str!("../sql/dependents.sql");
 pub(super) const REGISTERS: &str = include_str!("../sql/registers.sql");
 pub(super) const HELD_IDS: &str = include_str!("../sql/held_ids.sql");

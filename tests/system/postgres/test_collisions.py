@@ -1,5 +1,6 @@
 """Tests `convert` for a table in which the shards have stored the same ids. See "Repeated ids" in docs/reference/shards.md."""
 
+import itertools
 import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -330,9 +331,9 @@ class HighestIds(Collisions):
 
     def test_rebuilt_table_that_has_counted_through_a_range_and_stopped_in_a_gap_fails_once(self):
         # The first range is among the lowest ids of the second shard, or in its middle.
-        for below in "SELECT", rows(1101, 2200):
-            with self.subTest(below):
-                first, second = self.migrated("--native", "SELECT", before=TABLE)
+        for below, table in itertools.product(["SELECT", rows(1101, 2200)], [TABLE, TABLE.replace(" PRIMARY KEY", "")]):
+            with self.subTest(below, table=table):
+                first, second = self.migrated("--native", "SELECT", before=table)
                 first.run(f"{rows(1, 1100)}; {rows(3000, 3000)}; {REBUILD.format('photos_new')}; {counted(2500)}")
                 second.run(f"{below}; {rows(4000, 4010)}; {rows(9000, 11_000)}")
 

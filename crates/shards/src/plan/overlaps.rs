@@ -16,7 +16,7 @@ use crate::decide::decision::PlannedSequence;
 use crate::decide::group::{Group, Part};
 use crate::decide::overlap::{self, KeyState, Overlap, Rows, Sample};
 use crate::error::{Error, Finding, Risk};
-use crate::read::samples;
+use crate::read::samples::{self, Access};
 use crate::shard::{Shard, each};
 use crate::state::database::ShardId;
 use crate::state::keys::Key;
@@ -48,7 +48,7 @@ struct StoredKey<'a> {
 /// The samples of one table on one shard.
 struct ShardSamples<'a> {
     shard: &'a Shard,
-    samples: Vec<(StoredKey<'a>, Sample)>,
+    samples: Vec<(StoredKey<'a>, Access, Sample)>,
 }
 
 impl<'a> Overlaps<'a> {
@@ -125,8 +125,9 @@ impl<'a> Table<'a> {
         each(shards, async |shard| {
             let mut samples = Vec::new();
             for stored in self.0.get(&shard.id).into_iter().flatten() {
-                let sample = samples::ids(shard, stored.key, stored.state, last_id).await?;
-                samples.push((*stored, sample));
+                let access = Access::read(shard, stored.key).await?;
+                let sample = samples::ids(shard, stored.key, access, stored.state, last_id).await?;
+                samples.push((*stored, access, sample));
             }
             Ok(ShardSamples { shard, samples })
         })
@@ -151,7 +152,7 @@ fn tables<'a>(group: &Group<'a>, wanted: &Wanted) -> Vec<Table<'a>> {
 
 fn all_samples<'a>(sampled: &'a [ShardSamples<'_>]) -> impl Iterator<Item = &'a Sample> {
     let samples = sampled.iter().flat_map(|it| &it.samples);
-    samples.map(|(_, sample)| sample)
+    samples.map(|(_, _, sample)| sample)
 }
 
 fn warning(key: &Key, sampled: &[ShardSamples<'_>]) -> Option<Finding> {
@@ -176,9 +177,9 @@ fn warning(key: &Key, sampled: &[ShardSamples<'_>]) -> Option<Finding> {
 async fn read_passed_ids(sampled: &mut [ShardSamples<'_>]) -> Result<(), Error> {
     let ends = BTreeSet::from_iter(all_samples(sampled).filter_map(Sample::local_end));
     each(sampled, async |ShardSamples { shard, samples }| {
-        for (stored, sample) in samples {
+        for (stored, access, sample) in samples {
             let ends = sample.inner_ends(&ends);
-            sample.passed_ids = samples::up_to(shard, stored.key, &ends).await?;
+            sample.passed_ids = samples::up_to(shard, stored.key, *access, &ends).await?;
         }
         Ok(())
     })
@@ -190,9 +191,9 @@ async fn read_passed_ids(sampled: &mut [ShardSamples<'_>]) -> Result<(), Error> 
 async fn look_up_ids(sampled: &mut [ShardSamples<'_>]) -> Result<(), Error> {
     let sought = BTreeSet::from_iter(all_samples(sampled).flat_map(Sample::sought_ids));
     each(sampled, async |ShardSamples { shard, samples }| {
-        for (stored, sample) in samples {
+        for (stored, access, sample) in samples {
             let ids = sample.unread_ids(&sought);
-            sample.found_ids = samples::stored(shard, stored.key, &ids).await?;
+            sample.found_ids = samples::stored(shard, stored.key, *access, &ids).await?;
         }
         Ok(())
     })
@@ -207,16 +208,16 @@ async fn collision(
 ) -> Result<Option<Finding>, Error> {
     // A late shard has its first conversion in this run.
     for ShardSamples { samples, .. } in &mut sampled {
-        samples.retain(|(stored, _)| stored.state != KeyState::Unconverted);
+        samples.retain(|(stored, ..)| stored.state != KeyState::Unconverted);
     }
     read_passed_ids(&mut sampled).await?;
     look_up_ids(&mut sampled).await?;
     let repeated = overlap::repeated_ids(all_samples(&sampled));
     let rows = each(sampled, async |ShardSamples { shard, samples }| {
         let mut rows = Vec::new();
-        for (StoredKey { key, state }, sample) in samples {
+        for (StoredKey { key, state }, access, sample) in samples {
             let ids = Vec::from_iter(&sample.known_ids() & &repeated);
-            let hashes = samples::hashes(shard, key, &ids).await?;
+            let hashes = samples::hashes(shard, key, access, &ids).await?;
             rows.push(Rows { state, hashes });
         }
         Ok(rows)
