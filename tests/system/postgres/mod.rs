@@ -92,6 +92,8 @@ postgres_tests! {
     convert_only_warns_about_expected_or_equal_rows: "test_collisions.HarmlessRuns",
     convert_fails_once_if_a_new_key_has_a_collision: "test_collisions.NewKeys",
     convert_compares_the_highest_ids_of_a_new_key: "test_collisions.HighestIds",
+    #[ignore = "tests a large schema: run scripts/test-release"]
+    convert_searches_a_table_in_a_constant_number_of_passes: "test_scans.OtherQueries",
     convert_compares_a_table_in_a_constant_number_of_passes: "test_scans.Comparisons",
     runbook_renumbers_a_rebuilt_table: "test_renumbering.RebuiltTable",
     runbook_renumbers_only_what_it_must: "test_renumbering.OtherData",

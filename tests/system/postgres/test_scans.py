@@ -3,6 +3,7 @@
 import re
 
 import psycopg
+from conversion import Database
 from nodes import wait_until
 from test_collisions import Collisions
 
@@ -179,3 +180,22 @@ class Comparisons(Counted):
             self.server.run(f"ALTER DATABASE {shard.name} SET enable_seqscan = off")
 
         self.assert_constant_passes({"second": UNUSABLE["second"]}, prefer_indexes)
+
+
+class OtherQueries(Counted):
+    def test_search_for_unused_ids_has_a_constant_number_of_passes(self):
+        counts = []
+        for schemas in 70, 140:
+            self.setUp()
+            tables = (f"CREATE SCHEMA s{number}; CREATE TABLE s{number}.photos {COLUMNS}" for number in range(schemas))
+            shard = Database(self, f"{PLAIN}; {';'.join(tables)}")
+            self.convert(shard, "--native")
+            # The table stores a used id of each range.
+            shard.run(
+                "INSERT INTO photos SELECT nextval(seqrelid) FROM pg_sequence WHERE seqrelid::regclass::text ~ 'photos'"
+            )
+            self.reset(shard)
+            self.convert(shard)
+            counts.append(self.passes(shard))
+
+        self.assertEqual(counts[1], counts[0])

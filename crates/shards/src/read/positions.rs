@@ -15,6 +15,10 @@ const SAMPLED_IDS: usize = 10;
 /// The number of ranges that one query searches in an indexed key. Each schema can have a range, so a
 /// query for all ranges in each schema would cost the square of their number.
 const RANGES_PER_QUERY: usize = 32;
+/// The number of those queries after which one query searches all remaining ranges. Each query may
+/// read the whole table, because only the statistics show that a table is large, and a rebuilt one
+/// has none.
+const SMALL_QUERIES: usize = 2;
 
 /// Returns the highest id of these keys, or 0 if they have no positive one.
 pub(crate) async fn stored_id(shard: &Shard, keys: &[&Key]) -> Result<u64, Error> {
@@ -36,13 +40,15 @@ pub(crate) async fn stored_ids_within(
     let mut ids = Vec::new();
     for key in storing_keys(keys) {
         let column = identifier(&key.column);
-        let batch_size = if key.needs_index {
-            ranges.len()
-        } else {
-            RANGES_PER_QUERY
-        };
         let mut rest = ranges;
+        let mut queries = 0;
         while !rest.is_empty() {
+            let batch_size = if key.needs_index || queries == SMALL_QUERIES {
+                rest.len()
+            } else {
+                RANGES_PER_QUERY
+            };
+            queries += 1;
             let (lower, batch) = rest.split_at(rest.len().saturating_sub(batch_size));
             ids.extend(highest_stored(shard, key, &within(&column, batch)).await?);
             let Some([start, _]) = batch.first().filter(|_| !lower.is_empty()) else {
