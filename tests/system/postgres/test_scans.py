@@ -3,7 +3,7 @@
 import re
 
 import psycopg
-from conversion import Database
+from conversion import CONFLICT, Database
 from nodes import wait_until
 from test_collisions import Collisions
 
@@ -196,6 +196,21 @@ class OtherQueries(Counted):
             )
             self.reset(shard)
             self.convert(shard)
+            counts.append(self.passes(shard))
+
+        self.assertEqual(counts[1], counts[0])
+
+    def test_narrow_references_share_one_pass(self):
+        reference = (
+            "CREATE TABLE likes{} (tenant int, photo smallint, FOREIGN KEY (tenant, photo) REFERENCES photos (tenant, id))"
+        )
+        counts = []
+        for references in 1, 5:
+            self.setUp()
+            shard = Database(self, f"{filled()}; {COMPOSITE}; {';'.join(map(reference.format, range(references)))}")
+            self.reset(shard)
+            output = self.cluster.convert(shard, "--json", code=CONFLICT)
+            self.assertEqual(len(set(re.findall(r"reference from public\.(likes\d)", output))), references)
             counts.append(self.passes(shard))
 
         self.assertEqual(counts[1], counts[0])

@@ -70,8 +70,15 @@ impl Constraints {
             let rules = self
                 .0
                 .get(&(shard.id, key.relation_oid, key.column.clone()));
+            // Each schema can have a narrow reference, and their common condition reads the table.
+            let mut results = BTreeMap::new();
             for rule in rules.into_iter().flatten() {
-                let Some(id) = first_rejected(shard, key, rule, ids).await? else {
+                let rejected = match results.get(&rule.condition) {
+                    Some(rejected) => *rejected,
+                    None => first_rejected(shard, key, rule, ids).await?,
+                };
+                results.insert(&rule.condition, rejected);
+                let Some(id) = rejected else {
                     continue;
                 };
                 let Rule { name, hint, .. } = rule;
